@@ -17,6 +17,10 @@ type (
 	Snapshot = tenantdb.Snapshot
 	// Adoption says what Store.Adopt changes.
 	Adoption = tenantdb.Adoption
+	// Floors says which data Store.List omits as erased.
+	Floors = tenantdb.Floors
+	// Summary is an entry of Store.List.
+	Summary = tenantdb.Summary
 )
 
 // ServiceOf returns the service in a key of the form SERVICE/KEY, or a [*lease.InvalidError].
@@ -30,15 +34,29 @@ func OpenStore(ctx context.Context, url, service string) (*Store, error) {
 	return tenantdb.OpenStore(ctx, tenantdb.Location{URL: url, Service: service})
 }
 
-// Export is Store.Export for a tenant whose key may be hashed. It tries both names, because the cluster, which knows
-// the right one, may be down. The plain name goes first: without hashing, a client can choose the hash as its own key.
+// Export is Store.Export for a tenant whose key may be hashed.
 func Export(ctx context.Context, store *Store, req ExportRequest) (tenantdb.Exported, error) {
-	result, plainErr := store.Export(ctx, req)
+	return underEitherName(req.Key, func(key string) (tenantdb.Exported, error) {
+		req.Key = key
+		return store.Export(ctx, req)
+	})
+}
+
+// Versions is Store.Versions for a tenant whose key may be hashed.
+func Versions(ctx context.Context, store *Store, floors Floors, key string) ([]tenantdb.StoredVersion, error) {
+	return underEitherName(key, func(key string) ([]tenantdb.StoredVersion, error) {
+		return store.Versions(ctx, floors, key)
+	})
+}
+
+// underEitherName tries a key and its hash, because the cluster, which knows the right one, may be down. The plain name
+// goes first: without hashing, a client can choose the hash as its own key.
+func underEitherName[T any](key string, read func(key string) (T, error)) (T, error) {
+	result, plainErr := read(key)
 	if !errors.Is(plainErr, tenantdb.ErrNoData) {
 		return result, plainErr
 	}
-	req.Key = HashedKey(req.Key)
-	result, err := store.Export(ctx, req)
+	result, err := read(HashedKey(key))
 	if errors.Is(err, tenantdb.ErrNoData) {
 		return result, plainErr
 	}

@@ -21,12 +21,16 @@ func (a *app) databaseCommand() *cobra.Command {
 "leasenode forget --evict".
 
 See docs/guides/sqlite.md.`,
-		Example: `  leasenode database export notes/acme acme.db --sqlite s3://bucket/notes --at 24h
+		Example: `  leasenode database list notes --sqlite s3://bucket/notes
+  leasenode database export notes/acme acme.db --sqlite s3://bucket/notes --at 24h
   leasenode database import notes/acme acme.db --sqlite s3://bucket/notes`,
 		Args: noArguments,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(a.databaseExportCommand(), a.databaseImportCommand(), a.databaseAdoptCommand())
+	cmd.AddCommand(
+		a.databaseListCommand(), a.databaseExecCommand(), a.databaseExportCommand(), a.databaseImportCommand(),
+		a.databaseAdoptCommand(),
+	)
 	return cmd
 }
 
@@ -34,6 +38,31 @@ func storeFlag(cmd *cobra.Command) (url *string) {
 	url = cmd.Flags().String("sqlite", "", "the service's store: a directory, or s3://BUCKET/PREFIX")
 	markRequired(cmd, "sqlite")
 	return url
+}
+
+// openStoreOf opens the store of the tenant SERVICE/KEY.
+func openStoreOf(ctx context.Context, url, key string) (*proxy.Store, error) {
+	service, err := proxy.ServiceOf(key)
+	if err != nil {
+		return nil, err
+	}
+	return proxy.OpenStore(ctx, url, service)
+}
+
+// takeOverTenant is takeOver for a tenant whose key may be hashed. It first checks that store belongs to the cluster.
+func (a *app) takeOverTenant(
+	ctx context.Context, c clusterClient, store *proxy.Store, key string, f func(*holder.Lease) error,
+) error {
+	binding, cancel := a.withTimeout(ctx)
+	defer cancel()
+	if err := store.Bind(binding, c, holder.NewClock()); err != nil {
+		return err
+	}
+	key, err := proxy.ImportKey(binding, c, key)
+	if err != nil {
+		return err
+	}
+	return a.takeOver(ctx, c, key, f)
 }
 
 // transfer is an export or an import.
@@ -49,11 +78,7 @@ func (a *app) defineTransfer(cmd *cobra.Command, run func(context.Context, trans
 	url := storeFlag(cmd)
 	cmd.Args = arguments{what: "SERVICE/KEY and a FILE", min: 2, max: 2}.check
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
-		service, err := proxy.ServiceOf(args[0])
-		if err != nil {
-			return err
-		}
-		store, err := proxy.OpenStore(ctx, *url, service)
+		store, err := openStoreOf(ctx, *url, args[0])
 		if err != nil {
 			return err
 		}
@@ -152,22 +177,13 @@ the upload. Requests in progress are cut, and new ones wait. It is safe to retry
 }
 
 // importDatabase takes the tenant from its owner, and uploads the snapshot under the new lease.
-func (a *app) importDatabase(ctx context.Context, c clusterClient, t transfer, snapshot *proxy.Snapshot) (err error) {
-	binding, cancel := a.withTimeout(ctx)
-	defer cancel()
-	if err := t.store.Bind(binding, c, holder.NewClock()); err != nil {
-		return err
-	}
-	t.key, err = proxy.ImportKey(binding, c, t.key)
-	if err != nil {
-		return err
-	}
-	return a.takeOver(ctx, c, t.key, func(l *holder.Lease) error {
+func (a *app) importDatabase(ctx context.Context, c clusterClient, t transfer, snapshot *proxy.Snapshot) error {
+	return a.takeOverTenant(ctx, c, t.store, t.key, func(l *holder.Lease) error {
 		if err := t.store.Import(ctx, l, snapshot); err != nil {
 			return err
 		}
 		return a.show(map[string]uint64{"epoch": l.Epoch()}, func(w io.Writer) {
-			fmt.Fprintf(w, "imported %s from %s: epoch %d\n", quote.Cell(t.key), quote.Cell(t.path), l.Epoch())
+			fmt.Fprintf(w, "imported %s from %s: epoch %d\n", quote.Cell(l.Key()), quote.Cell(t.path), l.Epoch())
 		})
 	})
 }

@@ -108,7 +108,11 @@ func TestWrongPairingsExitWithTheRemedyAndChangeNothing(t *testing.T) {
 			require.Contains(t, result.stderr, `run "leasenode database adopt tenants --sqlite `+wrong.store)
 		}
 
-		result := wrong.run("database", "adopt", "tenants", "--sqlite", wrong.store)
+		result := wrong.exec("k", "true")
+		require.Equal(t, exitFailed, result.code)
+		require.Regexp(t, "[Cc]orrect --sqlite", result.stderr)
+
+		result = wrong.run("database", "adopt", "tenants", "--sqlite", wrong.store)
 		require.Equal(t, exitFailed, result.code)
 		require.Contains(t, result.stderr, "nothing was changed")
 

@@ -21,14 +21,14 @@ func (r *lockCall) printProgress(format string, args ...any) {
 // uneventful run should be silent there. The message is therefore printed only on a terminal, or if a wait or a problem
 // has already been reported.
 func (r *lockCall) printRoutine(format string, args ...any) {
-	if r.printed.Load() || r.onTerminal() {
+	if r.printed.Load() || r.app.onTerminal() {
 		r.printProgress(format, args...)
 	}
 }
 
 // onTerminal reports whether standard error is a terminal, or another device such as /dev/null.
-func (r *lockCall) onTerminal() bool {
-	file, ok := r.app.stderr.(*os.File)
+func (a *app) onTerminal() bool {
+	file, ok := a.stderr.(*os.File)
 	if !ok {
 		return false
 	}

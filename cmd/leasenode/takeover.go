@@ -10,13 +10,16 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// takeOver takes a key from its owner, calls f with the new lease, and then releases it. "database import" and
-// "forget --evict" use it.
+// takeOverMargin is how long before its expiry the lease of takeOver is fenced.
+const takeOverMargin = holder.DefaultTTL / 5
+
+// takeOver takes a key from its owner, calls f with the new lease, and then releases it. "database import", "database
+// exec" and "forget --evict" use it.
 //
 // It first joins the key's wait queue, and only then evicts the owner, who could otherwise get the key back first.
 // An evicted lease cannot be renewed, but may run to its end. So takeOver waits for that long, plus --timeout.
 func (a *app) takeOver(ctx context.Context, c clusterClient, key string, f func(*holder.Lease) error) error {
-	h, err := holder.New(c, holder.Config{Logger: slog.New(slog.DiscardHandler)})
+	h, err := holder.New(c, holder.Config{Margin: takeOverMargin, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		return err
 	}
@@ -44,6 +47,10 @@ func (a *app) takeOver(ctx context.Context, c clusterClient, key string, f func(
 	if err != nil {
 		return err
 	}
-	defer func() { _ = l.Release(ctx) }() // or it expires
+	defer func() {
+		ctx, cancel := a.withTimeout(context.WithoutCancel(ctx))
+		defer cancel()
+		_ = l.Release(ctx) // or it expires
+	}()
 	return f(l)
 }

@@ -122,7 +122,7 @@ func (s stored) isBehind(other stored) bool {
 // survey returns the store's tenants by key. It needs no manifest.
 func (s *Store) survey(ctx context.Context) (map[string]stored, error) {
 	tenants := map[string]stored{}
-	err := s.listTenants(ctx, func(t tenant, l listing) {
+	err := s.listTenants(ctx, Floors{}, func(t tenant, l listing) {
 		if !l.IsEmpty() {
 			tenants[t.key] = summarize(l)
 		}
@@ -198,7 +198,7 @@ func (s *Store) findBehind(ctx context.Context, location string, tenants map[str
 	if _, err := former.readManifest(ctx); err != nil {
 		return nil, false
 	}
-	err = former.listTenants(ctx, func(t tenant, l listing) {
+	err = former.listTenants(ctx, Floors{}, func(t tenant, l listing) {
 		if tenants[t.key].isBehind(summarize(l)) {
 			behind = append(behind, t.key)
 		}

@@ -46,7 +46,7 @@ func (m *Manager) cleanUp(ctx context.Context) error {
 
 	var firstErr error
 	ctx = m.withRetryLimit(ctx)
-	err = m.config.Store.listTenants(ctx, func(t tenant, l listing) {
+	err = m.config.Store.listTenants(ctx, Floors{}, func(t tenant, l listing) {
 		if !l.oldest.After(m.floor(t.key)) && len(l.Files)+len(l.Markers)+len(l.tempFiles) > 0 {
 			m.forgotten.requeue(t.key)
 			return

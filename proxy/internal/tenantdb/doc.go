@@ -42,6 +42,8 @@
 //	adopt.go          changing the store or the cluster
 //	export.go         export to a SQLite file
 //	import.go         import from one
+//	edit.go           a command's changes to a database
+//	list.go           listing tenants and versions
 //
 // docs/guides/sqlite.md states the guarantees.
 package tenantdb

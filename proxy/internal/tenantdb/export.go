@@ -138,7 +138,7 @@ func (r *restorer) restoreRequested(ctx context.Context, c catalog.Catalog, req 
 	case !req.Version.IsZero() && !c.IsEmpty():
 		return nil, fmt.Errorf("%s has no version %v", r.key, req.Version)
 	case c.Head().IsZero():
-		return nil, fmt.Errorf("%s has %w of %s", r.store.location(), ErrNoData, r.key)
+		return nil, r.noDataError()
 	case req.At.IsZero():
 		return r.restore(ctx, c, c.Head())
 	default:

@@ -65,11 +65,6 @@ func (s *Snapshot) Close() { _ = s.workspace.Close() }
 func (s *Store) Import(ctx context.Context, held *holder.Lease, snapshot *Snapshot) error {
 	ctx = objects.WithRetryLimit(ctx, DefaultTimeout)
 	t := s.tenant(held.Key())
-	content, err := os.Open(snapshot.dir.FilePath(snapshot.file))
-	if err != nil {
-		return err
-	}
-	defer content.Close()
 	l, err := t.listForNewOwner(ctx, held)
 	_, absent := errors.AsType[gapError](err)
 	if err != nil && !absent {
@@ -81,17 +76,26 @@ func (s *Store) Import(ctx context.Context, held *holder.Lease, snapshot *Snapsh
 			return err
 		}
 	}
+	f := snapshot.file
+	f.Version.Epoch = s.epoch(held.Epoch())
+	return t.putOnlyFile(ctx, held, f, snapshot.dir.FilePath(snapshot.file))
+}
+
+// putOnlyFile stores the file at path as the first and last of an epoch, after the marker of its origin.
+func (t tenant) putOnlyFile(ctx context.Context, held *holder.Lease, f catalog.File, path string) error {
+	content, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer content.Close()
 	if err := held.Renew(ctx); err != nil {
 		return err
 	}
-
-	f := snapshot.file
-	f.Version.Epoch = s.epoch(held.Epoch())
 	for _, step := range []func() error{
 		func() error { return t.putFile(ctx, f, content) },
 		func() error { return t.putMarker(ctx, t.marker(held, f.Version)) },
 		func() error { return t.putIndex(ctx, held) },
-		// The renewal proves that the key has had no later owner yet, so every later owner will find the import.
+		// The renewal proves that the key has had no later owner yet, so every later owner will find the file.
 		func() error { return held.Renew(ctx) },
 	} {
 		if err := step(); err != nil {

@@ -264,7 +264,7 @@ func (t tenant) deleteGarbage(ctx context.Context, held *holder.Lease, garbage l
 
 // listTenants visits each tenant that has objects. It makes one listing of the whole store, in which a tenant is
 // complete when the next one begins.
-func (s *Store) listTenants(ctx context.Context, visit func(tenant, listing)) error {
+func (s *Store) listTenants(ctx context.Context, floors Floors, visit func(tenant, listing)) error {
 	var (
 		current tenant
 		l       listing
@@ -284,7 +284,7 @@ func (s *Store) listTenants(ctx context.Context, visit func(tenant, listing)) er
 			current = next
 			l = listing{}
 		}
-		l.add(current, o, catalog.Epoch{})
+		l.add(current, o, floors.byKey[current.key])
 	})
 	if err == nil {
 		visitCurrent()

@@ -1,0 +1,117 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/supervisor"
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/proxy"
+)
+
+func (a *app) databaseExecCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "exec SERVICE/KEY [flags] -- COMMAND ARG...",
+		Short: "Run a command on a tenant's database",
+		Long: `Run a console, a management command or a migration on an existing tenant. COMMAND receives
+the path of its database in LEASENODE_DATABASE, and LEASENODE_KEY and LEASENODE_EPOCH as in
+the headers of a request.
+
+The tenant is taken from its owner, as for an import. Its requests wait, and then get 503.
+
+If COMMAND exits with 0, its changes are stored together. Otherwise none is. If the lease is
+lost or the upload fails, the database is copied to a file, which the error names.
+
+The terminal, signals and the exit code are passed on as by "leasenode lock".`,
+		Example: `  leasenode database exec notes/acme --sqlite s3://bucket/notes -- sh -c 'sqlite3 "$LEASENODE_DATABASE"'
+  leasenode database exec notes/acme --sqlite s3://bucket/notes -- python manage.py migrate`,
+	}
+	url := storeFlag(cmd)
+	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
+		if cmd.ArgsLenAtDash() != 1 || len(args) < 2 {
+			return usagef("database exec requires SERVICE/KEY -- COMMAND [ARG...]")
+		}
+		key, command := args[0], args[1:]
+		if err := supervisor.CheckExecutable(command[0]); err != nil {
+			return a.commandExit(err)
+		}
+		store, err := openStoreOf(ctx, *url, key)
+		if err != nil {
+			return err
+		}
+		defer store.Close()
+		if err := store.CheckExists(ctx); err != nil {
+			return err
+		}
+		return a.commandExit(a.withCluster(func(c clusterClient) error {
+			return a.takeOverTenant(ctx, c, store, key, func(l *holder.Lease) error {
+				return a.editDatabase(ctx, store, l, a.execCommand(key, l, command))
+			})
+		}))
+	})
+	return cmd
+}
+
+func (a *app) execCommand(key string, l *holder.Lease, args []string) supervisor.Command {
+	_, name, _ := strings.Cut(key, "/")
+	return supervisor.Command{
+		Args:   args,
+		Env:    append(slices.Clone(a.env), envName("key")+"="+name, envName("epoch")+"="+strconv.FormatUint(l.Epoch(), 10)),
+		Stdin:  a.stdin,
+		Stdout: a.stdout,
+		Stderr: a.stderr,
+		Margin: takeOverMargin,
+		Grace:  takeOverMargin / 2,
+		Name:   a.name,
+		Print:  func(format string, args ...any) { a.notice("leasenode: "+format, args...) },
+	}
+}
+
+// editDatabase runs command on the database of l, and stores its changes if it succeeds.
+func (a *app) editDatabase(ctx context.Context, store *proxy.Store, l *holder.Lease, command supervisor.Command) error {
+	edit, err := store.BeginEdit(ctx, l)
+	if err != nil {
+		return err
+	}
+	defer edit.Close()
+	command.Env = append(command.Env, envName("database")+"="+edit.Path())
+	if a.onTerminal() {
+		command.Print("%s is unavailable until the command exits; its changes are stored only then, and only if it exits with 0",
+			l.Key())
+	}
+
+	// From here on, signals go to the command, and a stalled reader of standard error blocks nothing.
+	ctx = context.WithoutCancel(ctx)
+	a.signals.Subscribe()
+	a.queueDiagnostics(a.printDropped)
+	err = edit.Run(ctx, func() error {
+		_, err := command.Run(l, &a.signals)
+		return err
+	})
+	if _, exited := errors.AsType[*supervisor.ExitError](err); exited {
+		command.Print("the command has failed, so none of its changes to %s are stored", l.Key())
+		return err
+	}
+
+	changed := false
+	if err == nil {
+		changed, err = edit.Store(ctx)
+	}
+	if err != nil {
+		path, keepErr := edit.Keep(ctx)
+		if keepErr != nil {
+			return fmt.Errorf("%w; cannot keep the database either: %v", err, keepErr)
+		}
+		return fmt.Errorf("%w; the database with the command's changes is kept in %s", err, path)
+	}
+	if changed && a.onTerminal() {
+		command.Print("stored the changes to %s", l.Key())
+	}
+	return nil
+}

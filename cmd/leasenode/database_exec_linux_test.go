@@ -1,0 +1,151 @@
+package main
+
+import (
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/test/polltest"
+)
+
+// editor is a run of "database exec". Its command only says where the database is, and exits when it is told to. The
+// test makes the changes meanwhile.
+type editor struct {
+	*program
+	notes    *notesProxy // only for its methods on the database
+	exitFile string
+}
+
+func (s *notesService) launchExec(key, script string) *program {
+	return launch(s.t, "database", "exec", "tenants/"+key, "--sqlite", s.store, "--endpoints", s.cluster.Endpoints()[0],
+		"--", "sh", "-c", script)
+}
+
+func (s *notesService) exec(key, script string) outcome { return s.launchExec(key, script).finish(s.t) }
+
+func (s *notesService) edit(key string) *editor {
+	e := &editor{notes: new(notesProxy), exitFile: filepath.Join(s.t.TempDir(), "exit")}
+	require.NoError(s.t, syscall.Mkfifo(e.exitFile, 0o600))
+	e.program = s.launchExec(key, `trap 'exit 0' TERM; echo "$LEASENODE_KEY $LEASENODE_DATABASE"; `+
+		`read code <`+e.exitFile+`; exit $code`)
+	polltest.Eventually(s.t, waitTimeout, "the command runs", func() bool { return strings.Contains(e.stdout.String(), "\n") })
+	fields := strings.Fields(e.stdout.String())
+	require.Equal(s.t, key, fields[0])
+	e.notes.database.Store(fields[1])
+	return e
+}
+
+func (e *editor) exit(t *testing.T, code string) outcome {
+	require.NoError(t, os.WriteFile(e.exitFile, []byte(code+"\n"), 0o600))
+	return e.finish(t)
+}
+
+func TestExecStoresAllChangesOrNone(t *testing.T) {
+	s := newNotesService(t)
+	p := s.startProxy()
+	require.Equal(t, "200 a", p.note("a"))
+
+	e := s.edit("k")
+	require.Equal(t, "ax", e.notes.add("x"))
+	result := e.exit(t, "7")
+	require.Equal(t, 7, result.code)
+	require.Contains(t, result.stderr, "none of its changes")
+
+	e = s.edit("k")
+	e.notes.add("b")
+	require.Equal(t, "abc", e.notes.add("c"))
+	waiting := make(chan string)
+	go func() { waiting <- p.awaitNotes() }()
+	result = e.exit(t, "0")
+	require.Equal(t, outcome{code: exitOK, stdout: result.stdout}, result)
+	require.Equal(t, "200 abc", <-waiting)
+	require.NoFileExists(t, e.notes.database.Load().(string))
+}
+
+func TestExecPassesOnSignals(t *testing.T) {
+	s := newNotesService(t)
+	p := s.startProxy()
+	require.Equal(t, "200 a", p.note("a"))
+	e := s.edit("k")
+	e.notes.add("b")
+	e.signal(t, syscall.SIGTERM) // the command handles it, and exits with 0
+	require.Equal(t, exitOK, e.finish(t).code)
+	require.Equal(t, "200 ab", p.awaitNotes())
+}
+
+func TestExecKeepsTheFileThatItCannotStore(t *testing.T) {
+	for name, interrupt := range map[string]func(*notesService, *editor) outcome{
+		"lease lost": func(s *notesService, e *editor) outcome {
+			s.succeed("evict", "tenants/k", "--epoch", "2", "--now")
+			return e.finish(s.t)
+		},
+		"store missing": func(s *notesService, e *editor) outcome {
+			require.NoError(s.t, os.Rename(s.store, s.store+".away"))
+			defer func() { require.NoError(s.t, os.Rename(s.store+".away", s.store)) }()
+			return e.exit(s.t, "0")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newNotesService(t)
+			p := s.startProxy()
+			require.Equal(t, "200 a", p.note("a"))
+			e := s.edit("k")
+			e.notes.add("b")
+			result := interrupt(s, e)
+			require.NotEqual(t, exitOK, result.code)
+			kept := regexp.MustCompile(`kept in (\S+)`).FindStringSubmatch(result.stderr)
+			require.NotNil(t, kept, result.stderr)
+			defer os.RemoveAll(filepath.Dir(kept[1]))
+			require.Equal(t, "200 a", p.awaitNotes())
+			s.succeed("database", "import", "tenants/k", kept[1], "--sqlite", s.store)
+			require.Equal(t, "200 ab", p.awaitNotes())
+		})
+	}
+}
+
+// No proxy runs when a tenant is forgotten, so its objects stay.
+func TestListAndExecKnowOnlyTheTenantsThatExist(t *testing.T) {
+	s := newNotesService(t)
+	p := s.startProxy()
+	for _, target := range []string{"k/notes?a", "k/notes?b", "Other%20one/notes?a", "erased/notes?a"} {
+		require.Regexp(t, "^200 ", p.get(p.url+"/t/"+target))
+	}
+	p.terminate(t)
+	p.finish(t)
+	s.succeed("forget", "tenants/erased", "--evict")
+
+	table := s.succeed("database", "list", "tenants", "--sqlite", s.store)
+	require.Regexp(t, `^KEY +STORED BYTES +LAST WRITE\ntenants/Other%20one +\d+ +20\S+Z\ntenants/k +\d+ +20\S+Z\n$`, table.stdout)
+	require.Empty(t, table.stderr)
+	for _, key := range []string{"erased", "typo"} {
+		require.Contains(t, s.exec(key, "true").stderr, "has no data of tenants/"+key)
+		require.Contains(t, s.run("database", "list", "tenants/"+key, "--sqlite", s.store).stderr, "has no data")
+	}
+
+	// Each version can be exported by its name and by its time.
+	var listed struct {
+		Versions []struct{ Version, Time string }
+	}
+	versions := s.succeed("database", "list", "tenants/k", "--sqlite", s.store, "-o", "json")
+	require.NoError(t, json.Unmarshal([]byte(versions.stdout), &listed))
+	require.GreaterOrEqual(t, len(listed.Versions), 2)
+	for _, v := range listed.Versions {
+		for _, at := range []string{v.Version, v.Time} {
+			file := filepath.Join(t.TempDir(), "k.db")
+			result := launch(t, "database", "export", "tenants/k", file, "--sqlite", s.store, "--at", at).finish(t)
+			require.Contains(t, result.stdout, "written at "+v.Time)
+		}
+	}
+
+	// Without the cluster, the list has a warning.
+	result := launch(t, "database", "list", "tenants", "--sqlite", s.store, "-o", "json", "--endpoints", "127.0.0.1:1").finish(t)
+	require.Equal(t, exitOK, result.code)
+	require.Equal(t, 3, strings.Count(result.stdout, `{"key":"tenants/`))
+	require.Contains(t, result.stderr, "may include erased tenants")
+}

@@ -1,0 +1,91 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/leasenode/leasenode/proxy"
+)
+
+func (a *app) databaseListCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "list SERVICE[/KEY]",
+		Short: "List the tenants that have a database, or the versions of one",
+		Long: `List the tenants in the store, with the size of all their stored files and the time of the
+newest. With -o json, each tenant is one line. For SERVICE/KEY, list the versions that
+"export --at" can write.
+
+The command asks the cluster which tenants were erased, and omits them. If the cluster is
+down or lost, it warns, and may then list a tenant whose objects no proxy has deleted yet.`,
+		Example: `  leasenode database list notes --sqlite s3://bucket/notes
+  leasenode database list notes/acme --sqlite s3://bucket/notes`,
+		Args: arguments{what: "SERVICE or SERVICE/KEY", min: 1, max: 1}.check,
+	}
+	url := storeFlag(cmd)
+	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
+		service, _, isKey := strings.Cut(args[0], "/")
+		if _, err := proxy.ServiceOf(args[0]); isKey && err != nil {
+			return err
+		}
+		store, err := proxy.OpenStore(ctx, *url, service)
+		if err != nil {
+			return err
+		}
+		defer store.Close()
+		if err := store.CheckExists(ctx); err != nil {
+			return err
+		}
+		floors := a.readFloors(ctx, store)
+		if isKey {
+			return a.listVersions(ctx, store, floors, args[0])
+		}
+		return a.listTenants(ctx, store, floors)
+	})
+	return cmd
+}
+
+// readFloors warns instead of failing, because a list is needed most when the cluster is lost.
+func (a *app) readFloors(ctx context.Context, store *proxy.Store) (floors proxy.Floors) {
+	ctx, cancel := a.withTimeout(ctx)
+	defer cancel()
+	err := a.withCluster(func(c clusterClient) (err error) {
+		floors, err = store.ReadFloors(ctx, c)
+		return err
+	})
+	if err != nil {
+		a.notice("warning: the list may include erased tenants, because the cluster cannot say which those are: %v", err)
+	}
+	return floors
+}
+
+// listTenants prints each tenant as soon as it is known, so the columns have fixed widths.
+func (a *app) listTenants(ctx context.Context, store *proxy.Store, floors proxy.Floors) error {
+	const row = "%-40s  %14v  %s\n"
+	if a.output.value != "json" {
+		fmt.Fprintf(a.stdout, row, "KEY", "STORED BYTES", "LAST WRITE")
+	}
+	return store.List(ctx, floors, func(t proxy.Summary) error {
+		return a.show(t, func(w io.Writer) { fmt.Fprintf(w, row, t.Key, t.Bytes, t.LastWrite.Format(time.RFC3339)) })
+	})
+}
+
+func (a *app) listVersions(ctx context.Context, store *proxy.Store, floors proxy.Floors, key string) error {
+	versions, err := proxy.Versions(ctx, store, floors, key)
+	if err != nil {
+		return err
+	}
+	rows := [][]string{{"VERSION", "WRITTEN", "NOTE"}}
+	for _, v := range versions {
+		row := []string{v.Version.String(), v.Time.Format("2006-01-02T15:04:05.000Z")}
+		if v.Stray {
+			row = append(row, "stray")
+		}
+		rows = append(rows, row)
+	}
+	return a.show(map[string]any{"versions": versions}, func(w io.Writer) { writeColumns(w, rows) })
+}

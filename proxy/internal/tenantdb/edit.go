@@ -1,0 +1,122 @@
+package tenantdb
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"os"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/proxy/internal/objects"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/local"
+)
+
+// Edit is a local copy of a tenant's database for "leasenode database exec". Its commits are stored together, or not at
+// all. It is not safe for concurrent use.
+type Edit struct {
+	tenant    tenant
+	held      *holder.Lease
+	workspace *local.Workspace
+	copy      *local.Copy
+	chain     []catalog.File
+}
+
+// BeginEdit restores a tenant that exists, or returns [ErrNoData]. It stores nothing. Call [Store.Bind] first. held must
+// be a newly acquired lease. The caller must call Close.
+func (s *Store) BeginEdit(ctx context.Context, held *holder.Lease) (*Edit, error) {
+	workspace, err := local.NewWorkspace(os.TempDir())
+	if err != nil {
+		return nil, err
+	}
+	e := &Edit{tenant: s.tenant(held.Key()), held: held, workspace: workspace}
+	if err := e.restore(objects.WithRetryLimit(ctx, DefaultTimeout)); err != nil {
+		e.Close()
+		return nil, cmp.Or(held.Check(), err)
+	}
+	return e, nil
+}
+
+func (e *Edit) restore(ctx context.Context) error {
+	dir, err := e.workspace.NewDir("exec")
+	if err != nil {
+		return err
+	}
+	r := restorer{tenant: e.tenant, dir: dir}
+	err = withRelisting(func() error {
+		l, err := e.tenant.listForNewOwner(ctx, e.held)
+		if err != nil {
+			return err
+		}
+		if l.Head().IsZero() {
+			return e.tenant.noDataError()
+		}
+		e.chain, err = r.restore(ctx, l.Catalog, l.Head())
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	e.copy = local.NewCopy(dir, e.tenant.store.epoch(e.held.Epoch()), e.chain[len(e.chain)-1].Version)
+	_, err = e.copy.Attach(ctx)
+	return err
+}
+
+// Path returns the SQLite file.
+func (e *Edit) Path() string { return e.copy.Path() }
+
+// Run calls command, which may use the database, and returns its error.
+func (e *Edit) Run(ctx context.Context, command func() error) error {
+	done := make(chan struct{})
+	var assisting errgroup.Group
+	assisting.Go(func() error { return e.copy.AssistCheckpoints(ctx, done) })
+	err := command()
+	close(done)
+	return cmp.Or(err, assisting.Wait())
+}
+
+// Store stores the commits so far in one upload, and reports whether there were any. It may be called only once. After
+// [lease.ErrOutcomeUnknown], the tenant may have them all.
+func (e *Edit) Store(ctx context.Context) (changed bool, err error) {
+	if err := e.copy.Verify(); err != nil {
+		return false, err
+	}
+	f, changed, err := e.copy.Capture(ctx)
+	if !changed {
+		return false, err
+	}
+	origin := f.Base
+	if absorbed := catalog.Absorbed(e.chain, f); len(absorbed) > 0 {
+		if f, err = e.copy.Merge(ctx, append(absorbed, f)); err != nil {
+			return false, err
+		}
+	}
+	ctx = objects.WithRetryLimit(ctx, DefaultTimeout)
+	if err := e.tenant.putMarker(ctx, e.tenant.marker(e.held, origin)); err != nil {
+		return false, err
+	}
+	return true, e.tenant.putOnlyFile(ctx, e.held, f, e.copy.FilePath(f))
+}
+
+// Keep copies the database, with its commits, to a directory that Close does not delete. It returns the file.
+func (e *Edit) Keep(ctx context.Context) (path string, err error) {
+	dir, err := os.MkdirTemp("", "leasenode-exec-")
+	if err != nil {
+		return "", err
+	}
+	kept := local.Dir(dir)
+	if err := kept.Load(ctx, e.Path()); err != nil {
+		return "", errors.Join(err, os.RemoveAll(dir))
+	}
+	return kept.Path(), nil
+}
+
+// Close deletes the local copy.
+func (e *Edit) Close() {
+	if e.copy != nil {
+		_ = e.copy.Close()
+	}
+	_ = e.workspace.Close()
+}

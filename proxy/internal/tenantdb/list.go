@@ -1,0 +1,133 @@
+package tenantdb
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/objects"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/local"
+)
+
+// This file implements "leasenode database list".
+
+// Floors has the highest erased epoch of each forgotten tenant. The zero value has none.
+type Floors struct{ byKey map[string]catalog.Epoch }
+
+// ReadFloors returns what the cluster has declared erased, of which the store may still have objects. The store can be
+// a copy of the one that the cluster is bound to. For any other, the error is [ErrWrongStore].
+func (s *Store) ReadFloors(ctx context.Context, cluster Cluster) (Floors, error) {
+	p, err := s.readPairing(objects.WithRetryLimit(ctx, DefaultTimeout), cluster)
+	if err != nil {
+		return Floors{}, err
+	}
+	if p.record.Store != p.manifest.Store {
+		return Floors{}, ErrWrongStore
+	}
+	floors := Floors{byKey: map[string]catalog.Epoch{}}
+	return floors, s.listRecords(ctx, cluster, func(r lease.Result) {
+		if r.Record.ForgottenAtEpoch > 0 {
+			floors.byKey[r.Record.Key] = p.manifest.epoch(r.Record.ForgottenAtEpoch)
+		}
+	})
+}
+
+// CheckExists returns [ErrMissingStore] unless the store has a manifest.
+func (s *Store) CheckExists(ctx context.Context) error {
+	_, err := s.readManifest(objects.WithRetryLimit(ctx, DefaultTimeout))
+	return err
+}
+
+// Summary describes a tenant that has a database.
+type Summary struct {
+	Key string `json:"key"`
+	// Bytes is the size of all its files, including the history.
+	Bytes int64 `json:"stored_bytes"`
+	// LastWrite is the time of its newest file, which a copy of the store may have changed.
+	LastWrite time.Time `json:"last_write"`
+}
+
+// List visits each tenant that has a database, until visit fails. It sends one request per 1,000 objects.
+func (s *Store) List(ctx context.Context, floors Floors, visit func(Summary) error) error {
+	ctx, stop := context.WithCancelCause(objects.WithRetryLimit(ctx, DefaultTimeout))
+	defer stop(nil)
+	err := s.listTenants(ctx, floors, func(t tenant, l listing) {
+		if l.Head().IsZero() || ctx.Err() != nil {
+			return
+		}
+		summary := Summary{Key: t.key, Bytes: catalog.Bytes(l.Files)}
+		for _, f := range l.Files {
+			if f.Time.After(summary.LastWrite) {
+				summary.LastWrite = f.Time.UTC()
+			}
+		}
+		if err := visit(summary); err != nil {
+			stop(err)
+		}
+	})
+	return cmp.Or(context.Cause(ctx), err)
+}
+
+// StoredVersion is a version that [Store.Export] can write.
+type StoredVersion struct {
+	Version Version `json:"version"`
+	// Time is as in [Exported].
+	Time  time.Time `json:"time"`
+	Stray bool      `json:"stray"`
+}
+
+// Versions returns a tenant's history, oldest first, followed by the last version of each series of strays. It reads
+// only the beginning of each file, so an export can still find one corrupt.
+func (s *Store) Versions(ctx context.Context, floors Floors, key string) (versions []StoredVersion, err error) {
+	ctx = objects.WithRetryLimit(ctx, DefaultTimeout)
+	t := s.tenant(key)
+	err = withRelisting(func() error {
+		l, err := t.list(ctx, floors.byKey[key])
+		if err != nil {
+			return err
+		}
+		if l.Head().IsZero() && len(l.Strays()) == 0 {
+			return t.noDataError()
+		}
+		versions, err = t.readTimes(ctx, l.Catalog)
+		return err
+	})
+	return versions, err
+}
+
+func (t tenant) readTimes(ctx context.Context, c catalog.Catalog) ([]StoredVersion, error) {
+	files := c.History()
+	inHistory := len(files)
+	for _, v := range slices.Backward(c.Strays()) {
+		if chain, err := c.Chain(v); err == nil {
+			files = append(files, chain[len(chain)-1])
+		}
+	}
+
+	versions := make([]StoredVersion, len(files))
+	reads, ctx := errgroup.WithContext(ctx)
+	reads.SetLimit(32)
+	for i, f := range files {
+		reads.Go(func() error {
+			captured, err := local.CaptureTime(ctx, f, t.fetch)
+			if _, corrupt := errors.AsType[*local.CorruptError](err); corrupt {
+				return nil
+			}
+			versions[i] = StoredVersion{Version: f.Version, Time: captured.UTC(), Stray: i >= inHistory}
+			return err
+		})
+	}
+	err := reads.Wait()
+	return slices.DeleteFunc(versions, func(v StoredVersion) bool { return v.Version.IsZero() }), err
+}
+
+func (t tenant) noDataError() error {
+	return fmt.Errorf("%s has %w of %s", t.store.location(), ErrNoData, t.key)
+}
