@@ -26,10 +26,10 @@ the headers of a request.
 The tenant is taken from its owner, as for an import. Its requests wait, and then get 503.
 
 If COMMAND exits with 0, its changes are stored together. Otherwise none is. If the lease is
-lost or the upload fails, the database is copied to a file, which the error names.
+lost or the upload fails, the database is kept in a file, which the error names.
 
 The terminal, signals and the exit code are passed on as by "leasenode lock".`,
-		Example: `  leasenode database exec notes/acme --sqlite s3://bucket/notes -- sh -c 'sqlite3 "$LEASENODE_DATABASE"'
+		Example: `  leasenode database exec notes/acme --sqlite s3://bucket/notes -- sh -c 'exec sqlite3 "$LEASENODE_DATABASE"'
   leasenode database exec notes/acme --sqlite s3://bucket/notes -- python manage.py migrate`,
 	}
 	url := storeFlag(cmd)
@@ -96,6 +96,12 @@ func (a *app) editDatabase(ctx context.Context, store *proxy.Store, l *holder.Le
 	})
 	if _, exited := errors.AsType[*supervisor.ExitError](err); exited {
 		command.Print("the command has failed, so none of its changes to %s are stored", l.Key())
+		// A console can exit so because of one mistyped statement. In a loop, the files would only pile up.
+		if a.onTerminal() && edit.HasChanges() {
+			if path, err := edit.Keep(); err == nil {
+				command.Print("they are kept in %s, which you can import", path)
+			}
+		}
 		return err
 	}
 
@@ -104,7 +110,7 @@ func (a *app) editDatabase(ctx context.Context, store *proxy.Store, l *holder.Le
 		changed, err = edit.Store(ctx)
 	}
 	if err != nil {
-		path, keepErr := edit.Keep(ctx)
+		path, keepErr := edit.Keep()
 		if keepErr != nil {
 			return fmt.Errorf("%w; cannot keep the database either: %v", err, keepErr)
 		}

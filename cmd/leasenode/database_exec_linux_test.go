@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"encoding/json"
 	"os"
 	"path/filepath"
@@ -99,14 +100,42 @@ func TestExecKeepsTheFileThatItCannotStore(t *testing.T) {
 			e.notes.add("b")
 			result := interrupt(s, e)
 			require.NotEqual(t, exitOK, result.code)
-			kept := regexp.MustCompile(`kept in (\S+)`).FindStringSubmatch(result.stderr)
-			require.NotNil(t, kept, result.stderr)
-			defer os.RemoveAll(filepath.Dir(kept[1]))
 			require.Equal(t, "200 a", p.awaitNotes())
-			s.succeed("database", "import", "tenants/k", kept[1], "--sqlite", s.store)
+			s.succeed("database", "import", "tenants/k", keptFile(t, result), "--sqlite", s.store)
 			require.Equal(t, "200 ab", p.awaitNotes())
 		})
 	}
+}
+
+func TestExecDestroysNoFileThatReplacesTheDatabase(t *testing.T) {
+	for _, replace := range []string{"cp", "mv", "ln -f", "ln -sf"} {
+		t.Run(replace, func(t *testing.T) {
+			s := newNotesService(t)
+			p := s.startProxy()
+			require.Equal(t, "200 a", p.note("a"))
+			file := filepath.Join(t.TempDir(), "other.db")
+			require.Equal(t, exitOK, s.export(file).code)
+			require.Equal(t, "200 ab", p.note("b"))
+			content, err := os.ReadFile(file)
+			require.NoError(t, err)
+			p.terminate(t)
+
+			result := s.exec("k", replace+" "+file+` "$LEASENODE_DATABASE"`)
+			require.Equal(t, exitFailed, result.code)
+			kept := keptFile(t, result)
+			keptContent, err := os.ReadFile(kept)
+			require.NoError(t, err)
+			require.True(t, bytes.Equal(content, keptContent))
+			require.NoFileExists(t, kept+"-wal")
+		})
+	}
+}
+
+func keptFile(t *testing.T, result outcome) string {
+	kept := regexp.MustCompile(`kept in (\S+)`).FindStringSubmatch(result.stderr)
+	require.NotNil(t, kept, result.stderr)
+	t.Cleanup(func() { _ = os.RemoveAll(filepath.Dir(kept[1])) })
+	return kept[1]
 }
 
 // No proxy runs when a tenant is forgotten, so its objects stay.

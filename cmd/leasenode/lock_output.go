@@ -2,6 +2,8 @@ package main
 
 import (
 	"os"
+
+	"github.com/mattn/go-isatty"
 )
 
 // print writes a line to standard error, prefixed to distinguish it from the command's output.
@@ -26,12 +28,8 @@ func (r *lockCall) printRoutine(format string, args ...any) {
 	}
 }
 
-// onTerminal reports whether standard error is a terminal, or another device such as /dev/null.
+// onTerminal reports whether standard error is a terminal.
 func (a *app) onTerminal() bool {
 	file, ok := a.stderr.(*os.File)
-	if !ok {
-		return false
-	}
-	info, err := file.Stat()
-	return err == nil && info.Mode()&os.ModeCharDevice != 0
+	return ok && isatty.IsTerminal(file.Fd())
 }

@@ -3,7 +3,6 @@ package tenantdb
 import (
 	"cmp"
 	"context"
-	"errors"
 	"os"
 
 	"golang.org/x/sync/errgroup"
@@ -100,17 +99,16 @@ func (e *Edit) Store(ctx context.Context) (changed bool, err error) {
 	return true, e.tenant.putOnlyFile(ctx, e.held, f, e.copy.FilePath(f))
 }
 
-// Keep copies the database, with its commits, to a directory that Close does not delete. It returns the file.
-func (e *Edit) Keep(ctx context.Context) (path string, err error) {
+// HasChanges reports whether [Edit.Store] would have anything to store.
+func (e *Edit) HasChanges() bool { return e.copy.HasCommits() }
+
+// Keep moves the database to a directory that Close does not delete, and returns the file. Only Close may follow.
+func (e *Edit) Keep() (path string, err error) {
 	dir, err := os.MkdirTemp("", "leasenode-exec-")
 	if err != nil {
 		return "", err
 	}
-	kept := local.Dir(dir)
-	if err := kept.Load(ctx, e.Path()); err != nil {
-		return "", errors.Join(err, os.RemoveAll(dir))
-	}
-	return kept.Path(), nil
+	return local.Dir(dir).Path(), e.copy.Keep(local.Dir(dir))
 }
 
 // Close deletes the local copy.

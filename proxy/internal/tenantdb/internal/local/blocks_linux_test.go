@@ -2,6 +2,7 @@ package local
 
 import (
 	"os"
+	"path/filepath"
 	"syscall"
 	"testing"
 
@@ -32,4 +33,14 @@ func TestClosedCopyTakesNoSpace(t *testing.T) {
 	require.Less(t, info.Sys().(*syscall.Stat_t).Blocks*512, int64(64<<10))
 	_, err = app.Exec(read)
 	require.ErrorContains(t, err, "not a database")
+}
+
+func TestClosedCopySparesAFileThatIsLinked(t *testing.T) {
+	c := openNew(t)
+	link := filepath.Join(t.TempDir(), "backup")
+	require.NoError(t, os.Link(c.Path(), link))
+	require.NoError(t, c.Close())
+	content, err := os.ReadFile(link)
+	require.NoError(t, err)
+	require.Equal(t, "SQLite format 3", string(content[:15]))
 }

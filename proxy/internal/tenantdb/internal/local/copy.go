@@ -160,7 +160,7 @@ func makeFirstCommit(db *sql.DB) (userVersion int, err error) {
 }
 
 // ErrBypassed means that the application has written to a place from which no commit is captured.
-var ErrBypassed = errors.New("the application must change only the file in the latest Leasenode-Database header, " +
+var ErrBypassed = errors.New("the application must change only the latest file that it was given, " +
 	"and only through SQLite, in WAL mode with shared memory")
 
 // Verify fails if the application's commits are certain to be missed.
@@ -250,6 +250,27 @@ func (c *Copy) Close() error {
 	closeFiles()
 	c.disconnect()
 	return errors.Join(err, c.Remove())
+}
+
+// Keep closes a copy that the application no longer uses, and moves its database into a directory on the same file
+// system. That needs no space.
+func (c *Copy) Keep(dir Dir) error {
+	_ = c.keepOnly(nil)
+	if errors.Is(c.verify(c.Path()), ErrBypassed) { // the WAL belongs to another database, and would corrupt this one
+		_ = os.Truncate(c.walPath(), 0)
+		_ = os.Remove(c.walPath())
+	}
+	c.disconnect() // checkpoints, and deletes the WAL if that succeeds
+	if err := os.Rename(c.walPath(), dir.walPath()); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	return os.Rename(c.Path(), dir.Path())
+}
+
+// HasCommits reports whether the application has committed since the last [Copy.Capture], or may have.
+func (c *Copy) HasCommits() bool {
+	current, err := c.State()
+	return err != nil || len(c.pending) > 0 || c.hasNewCommits(current)
 }
 
 func (c *Copy) disconnect() {

@@ -10,6 +10,8 @@ import (
 // isOwnDirectory trusts no directory, because these systems have no Unix owner to check.
 func isOwnDirectory(fs.DirEntry) bool { return false }
 
+func isOwnFile(string) bool { return false }
+
 // Space returns zeros.
 func Space(string) (free, total int64) { return 0, 0 }
 

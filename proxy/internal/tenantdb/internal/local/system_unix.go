@@ -19,6 +19,12 @@ func isOwnDirectory(entry fs.DirEntry) bool {
 	return int(owner) == os.Geteuid()
 }
 
+// isOwnFile reports whether path is the only name of a file. With a link, erasing it would destroy a file elsewhere.
+func isOwnFile(path string) bool {
+	info, err := os.Lstat(path)
+	return err == nil && info.Mode().IsRegular() && info.Sys().(*syscall.Stat_t).Nlink == 1
+}
+
 // Space returns the free and the total bytes of the file system of dir, or zeros.
 func Space(dir string) (free, total int64) {
 	var s syscall.Statfs_t

@@ -149,6 +149,9 @@ func invalidate(dir Dir) (closeFiles func(), err error) {
 	var failures []error
 	var database *os.File
 	for _, path := range []string{dir.walPath(), dir.Path(), dir.indexPath()} {
+		if !isOwnFile(path) {
+			continue
+		}
 		file, err := os.OpenFile(path, os.O_WRONLY, 0)
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
@@ -171,8 +174,8 @@ func invalidate(dir Dir) (closeFiles func(), err error) {
 
 	// Empty the WAL, which SQLite never maps. A checkpoint in progress could otherwise restore the database's header
 	// from it. This comes last, when queries can no longer look up frames.
-	if err := os.Truncate(dir.walPath(), 0); !errors.Is(err, fs.ErrNotExist) {
-		failures = append(failures, err)
+	if isOwnFile(dir.walPath()) {
+		failures = append(failures, os.Truncate(dir.walPath(), 0))
 	}
 	if database != nil { // a connection that the application keeps would otherwise keep the deleted file's space
 		freeBlocks(database)
