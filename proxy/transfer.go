@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/leasenode/leasenode/proxy/internal/objects"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
@@ -32,6 +33,12 @@ func ParseVersion(text string) (v tenantdb.Version, ok bool) { return tenantdb.P
 // OpenStore opens the store of a service at url. The caller must close it.
 func OpenStore(ctx context.Context, url, service string) (*Store, error) {
 	return tenantdb.OpenStore(ctx, tenantdb.Location{URL: url, Service: service})
+}
+
+// WithTransferObserver returns a context in which a Store calls observer with the bytes that it has sent or received.
+// It may call it concurrently.
+func WithTransferObserver(ctx context.Context, observer func(bytes int64)) context.Context {
+	return objects.WithTransferObserver(ctx, observer)
 }
 
 // Export is Store.Export for a tenant whose key may be hashed.

@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -111,7 +113,9 @@ when the tenant started. They are not part of the history, and --at takes their 
 		}
 		request.Key = t.key
 		request.Path = t.path
+		ctx, finish := a.showProgress(ctx, "exporting")
 		result, err := proxy.Export(ctx, t.store, request)
+		finish()
 		if err != nil {
 			return err
 		}
@@ -161,6 +165,8 @@ the upload. Requests in progress are cut, and new ones wait. It is safe to retry
 	skipCheck := cmd.Flags().Bool("skip-check", false,
 		"import FILE even if it seems corrupt, as some extensions of SQLite make it")
 	a.defineTransfer(cmd, func(ctx context.Context, t transfer) error {
+		ctx, finish := a.showProgress(ctx, "importing")
+		defer finish()
 		snapshot, err := proxy.NewSnapshot(ctx, t.path)
 		if err != nil {
 			return err
@@ -171,19 +177,53 @@ the upload. Requests in progress are cut, and new ones wait. It is safe to retry
 				return fmt.Errorf("check %s: %w; if your application's SQLite finds it intact, add --skip-check", t.path, err)
 			}
 		}
-		return a.withCluster(func(c clusterClient) error { return a.importDatabase(ctx, c, t, snapshot) })
+		epoch, err := a.importDatabase(ctx, t, snapshot)
+		finish()
+		if err != nil {
+			return err
+		}
+		return a.show(map[string]uint64{"epoch": epoch}, func(w io.Writer) {
+			fmt.Fprintf(w, "imported %s from %s: epoch %d\n", quote.Cell(t.key), quote.Cell(t.path), epoch)
+		})
 	})
 	return cmd
 }
 
 // importDatabase takes the tenant from its owner, and uploads the snapshot under the new lease.
-func (a *app) importDatabase(ctx context.Context, c clusterClient, t transfer, snapshot *proxy.Snapshot) error {
-	return a.takeOverTenant(ctx, c, t.store, t.key, func(l *holder.Lease) error {
-		if err := t.store.Import(ctx, l, snapshot); err != nil {
-			return err
-		}
-		return a.show(map[string]uint64{"epoch": l.Epoch()}, func(w io.Writer) {
-			fmt.Fprintf(w, "imported %s from %s: epoch %d\n", quote.Cell(l.Key()), quote.Cell(t.path), l.Epoch())
+func (a *app) importDatabase(ctx context.Context, t transfer, snapshot *proxy.Snapshot) (epoch uint64, err error) {
+	err = a.withCluster(func(c clusterClient) error {
+		return a.takeOverTenant(ctx, c, t.store, t.key, func(l *holder.Lease) error {
+			epoch = l.Epoch()
+			return t.store.Import(ctx, l, snapshot)
 		})
 	})
+	return epoch, err
+}
+
+// showProgress keeps a line on a terminal up to date, from a second after the call until finish, which is idempotent.
+func (a *app) showProgress(ctx context.Context, activity string) (_ context.Context, finish func()) {
+	if !a.onTerminal() {
+		return ctx, func() {}
+	}
+	var transferred atomic.Int64
+	var printing sync.WaitGroup
+	running, stop := context.WithCancel(ctx)
+	printing.Go(func() {
+		const clearLine = "\r\x1b[K"
+		for seconds := 1; ; seconds++ {
+			select {
+			case <-time.After(time.Second):
+				fmt.Fprintf(a.stderr, "%s%s: %d s, %d MB transferred", clearLine, activity, seconds, transferred.Load()/1e6)
+			case <-running.Done():
+				if seconds > 1 {
+					fmt.Fprint(a.stderr, clearLine)
+				}
+				return
+			}
+		}
+	})
+	return proxy.WithTransferObserver(ctx, func(bytes int64) { transferred.Add(bytes) }), func() {
+		stop()
+		printing.Wait()
+	}
 }

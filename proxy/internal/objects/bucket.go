@@ -238,6 +238,9 @@ func (b *bucket) Put(ctx context.Context, name string, content *io.SectionReader
 			Bucket: &b.name, Key: b.key(name), Body: newBody(content, progress), ContentMD5: sum,
 		})
 	})
+	if err == nil {
+		noteTransfer(ctx, content.Size())
+	}
 	return err
 }
 
@@ -280,7 +283,10 @@ func (b *bucket) putParts(
 			part.PartNumber = new(int32(i + 1))
 			input := upload
 			input.PartNumber = part.PartNumber
-			part.ETag, err = b.putPart(ctx, input, io.NewSectionReader(content, offset, min(size, content.Size()-offset)))
+			section := io.NewSectionReader(content, offset, min(size, content.Size()-offset))
+			if part.ETag, err = b.putPart(ctx, input, section); err == nil {
+				noteTransfer(ctx, section.Size())
+			}
 			return err
 		})
 	}
@@ -339,6 +345,7 @@ func (b *bucket) Get(ctx context.Context, name string, part Range) ([]byte, erro
 	})
 	switch {
 	case err == nil, statusOf(err) == http.StatusRequestedRangeNotSatisfiable:
+		noteTransfer(ctx, int64(len(content)))
 		return content, nil
 	case hasCode(err, "NoSuchKey") && name == Manifest:
 		return nil, fmt.Errorf("%s: %w", b.Location(), ErrMissingStore)

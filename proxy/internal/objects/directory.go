@@ -93,7 +93,12 @@ func (d directory) put(ctx context.Context, name string, content io.Reader) erro
 	if err != nil {
 		return err
 	}
-	if _, err := io.Copy(temp, content); err != nil {
+	for err == nil {
+		var copied int64
+		copied, err = io.CopyN(temp, content, partBytes)
+		noteTransfer(ctx, copied)
+	}
+	if err != io.EOF {
 		return errors.Join(err, atomicfile.Discard(temp))
 	}
 	if err := atomicfile.Commit(temp, d.path(name)); err != nil {
@@ -157,6 +162,7 @@ func (d directory) Get(ctx context.Context, name string, part Range) ([]byte, er
 		if err == io.EOF {
 			err = nil
 		}
+		noteTransfer(ctx, int64(n))
 		return content[:n], err
 	})
 }

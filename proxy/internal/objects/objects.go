@@ -56,6 +56,20 @@ type Store interface {
 	Close()
 }
 
+type transferKey struct{}
+
+// WithTransferObserver returns a context in which Put and Get call observer with the bytes that they have transferred,
+// every few megabytes. They may call it concurrently.
+func WithTransferObserver(ctx context.Context, observer func(bytes int64)) context.Context {
+	return context.WithValue(ctx, transferKey{}, observer)
+}
+
+func noteTransfer(ctx context.Context, bytes int64) {
+	if observer, ok := ctx.Value(transferKey{}).(func(int64)); ok {
+		observer(bytes)
+	}
+}
+
 // Open returns the store at a location, which is s3://BUCKET/PREFIX or a directory. It sends no request.
 func Open(ctx context.Context, location string) (Store, error) {
 	if scheme, _, found := strings.Cut(location, ":/"); found && len(scheme) > 1 { // a single letter is a drive

@@ -66,6 +66,13 @@ func (s store) checkContract(count int, content []byte) {
 		require.Equal(t, string(want), string(part))
 	}
 
+	var transferred atomic.Int64
+	observed := objects.WithTransferObserver(t.Context(), func(bytes int64) { transferred.Add(bytes) })
+	require.NoError(t, s.Put(observed, objects.Manifest, io.NewSectionReader(bytes.NewReader(content), 0, int64(len(content)))))
+	_, err = s.Get(observed, objects.Manifest, objects.Range{Length: 3})
+	require.NoError(t, err)
+	require.EqualValues(t, len(content)+3, transferred.Load())
+
 	const dir = "data/a%2Fb+c@d&e=f:$~!0" // every character that a key can have
 	var names []string
 	for i := range count {
