@@ -142,7 +142,7 @@ test-kubernetes: test-binaries image-files ## install Kubernetes and execute its
 
 # The cases mostly wait, so two CPUs can run seven at once. Debian installs HAProxy in /usr/sbin.
 .PHONY: test-compat
-test-compat: export PATH := $(TOOLS_PREFIX)-compat/bin:$(TOOLS_PREFIX)-node24/bin:$(PATH):/usr/sbin
+test-compat: export PATH := $(TOOLS_PREFIX)-compat/bin:$(TOOLS_PREFIX)-node24/bin:$(PATH):$(TOOLS_PREFIX)-operations/bin:/usr/sbin
 test-compat: test-binaries ## install third-party servers and test them behind the proxy (Debian); ARGS="-run TestCompatibility/uwsgi"
 	.ci/install compat
 	cd proxy/internal/compat/testdata && npm ci --ignore-scripts --prefer-offline --no-audit --no-fund

@@ -41,7 +41,7 @@ def application(environ, start_response):
     # the tenant moves, so each request opens the one that it is given.
     path = environ["HTTP_LEASENODE_DATABASE"]
 
-    # The timeout waits for the write lock, which other threads and the proxy also take.
+    # The timeout waits for the write lock, which other threads also take.
     with closing(sqlite3.connect(path, timeout=30)) as db:
         set_up(db)
 
