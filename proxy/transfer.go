@@ -56,6 +56,11 @@ func Versions(ctx context.Context, store *Store, floors Floors, key string) ([]t
 	})
 }
 
+// StoredKey returns the key of the lease of a tenant that the store has, and whose key may be hashed.
+func StoredKey(ctx context.Context, store *Store, key string) (string, error) {
+	return underEitherName(key, func(key string) (string, error) { return key, store.CheckTenant(ctx, key) })
+}
+
 // underEitherName tries a key and its hash, because the cluster, which knows the right one, may be down. The plain name
 // goes first: without hashing, a client can choose the hash as its own key.
 func underEitherName[T any](key string, read func(key string) (T, error)) (T, error) {

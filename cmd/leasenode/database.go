@@ -51,20 +51,11 @@ func openStoreOf(ctx context.Context, url, key string) (*proxy.Store, error) {
 	return proxy.OpenStore(ctx, url, service)
 }
 
-// takeOverTenant is takeOver for a tenant whose key may be hashed. It first checks that store belongs to the cluster.
-func (a *app) takeOverTenant(
-	ctx context.Context, c clusterClient, store *proxy.Store, key string, f func(*holder.Lease) error,
-) error {
-	binding, cancel := a.withTimeout(ctx)
+// bind checks that store belongs to the cluster.
+func (a *app) bind(ctx context.Context, c clusterClient, store *proxy.Store) error {
+	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
-	if err := store.Bind(binding, c, holder.NewClock()); err != nil {
-		return err
-	}
-	key, err := proxy.ImportKey(binding, c, key)
-	if err != nil {
-		return err
-	}
-	return a.takeOver(ctx, c, key, f)
+	return store.Bind(ctx, c, holder.NewClock())
 }
 
 // transfer is an export or an import.
@@ -192,7 +183,16 @@ the upload. Requests in progress are cut, and new ones wait. It is safe to retry
 // importDatabase takes the tenant from its owner, and uploads the snapshot under the new lease.
 func (a *app) importDatabase(ctx context.Context, t transfer, snapshot *proxy.Snapshot) (epoch uint64, err error) {
 	err = a.withCluster(func(c clusterClient) error {
-		return a.takeOverTenant(ctx, c, t.store, t.key, func(l *holder.Lease) error {
+		if err := a.bind(ctx, c, t.store); err != nil {
+			return err
+		}
+		naming, cancel := a.withTimeout(ctx)
+		defer cancel()
+		key, err := proxy.ImportKey(naming, c, t.key)
+		if err != nil {
+			return err
+		}
+		return a.takeOver(ctx, c, key, func(l *holder.Lease) error {
 			epoch = l.Epoch()
 			return t.store.Import(ctx, l, snapshot)
 		})

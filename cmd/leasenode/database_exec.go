@@ -21,7 +21,7 @@ func (a *app) databaseExecCommand() *cobra.Command {
 		Short: "Run a command on a tenant's database",
 		Long: `Run a console, a management command or a migration on an existing tenant. COMMAND receives
 the path of its database in LEASENODE_DATABASE, and LEASENODE_KEY and LEASENODE_EPOCH as in
-the headers of a request.
+the headers of a request. LEASENODE_KEY is empty if you give only the hash of a key.
 
 The tenant is taken from its owner, as for an import. Its requests wait, and then get 503.
 
@@ -50,7 +50,14 @@ The terminal, signals and the exit code are passed on as by "leasenode lock".`,
 			return err
 		}
 		return a.commandExit(a.withCluster(func(c clusterClient) error {
-			return a.takeOverTenant(ctx, c, store, key, func(l *holder.Lease) error {
+			if err := a.bind(ctx, c, store); err != nil {
+				return err
+			}
+			stored, err := proxy.StoredKey(ctx, store, key)
+			if err != nil {
+				return err
+			}
+			return a.takeOver(ctx, c, stored, func(l *holder.Lease) error {
 				return a.editDatabase(ctx, store, l, a.execCommand(key, l, command))
 			})
 		}))
@@ -60,9 +67,13 @@ The terminal, signals and the exit code are passed on as by "leasenode lock".`,
 
 func (a *app) execCommand(key string, l *holder.Lease, args []string) supervisor.Command {
 	_, name, _ := strings.Cut(key, "/")
+	if key == proxy.HashedKey(key) { // a hash must not pass for the key
+		name = ""
+	}
+	epoch := strconv.FormatUint(l.Epoch(), 10)
 	return supervisor.Command{
 		Args:   args,
-		Env:    append(slices.Clone(a.env), envName("key")+"="+name, envName("epoch")+"="+strconv.FormatUint(l.Epoch(), 10)),
+		Env:    append(slices.Clone(a.env), envName("key")+"="+name, envName("epoch")+"="+epoch),
 		Stdin:  a.stdin,
 		Stdout: a.stdout,
 		Stderr: a.stderr,
@@ -105,6 +116,9 @@ func (a *app) editDatabase(ctx context.Context, store *proxy.Store, l *holder.Le
 		return err
 	}
 
+	if _, stopped := errors.AsType[*supervisor.StoppedError](err); stopped && !edit.HasChanges() {
+		return err
+	}
 	changed := false
 	if err == nil {
 		changed, err = edit.Store(ctx)

@@ -358,6 +358,8 @@ func TestDatabaseOfAHashedKeyIsFoundByTheOriginal(t *testing.T) {
 	succeed(s.run("database", "import", "tenants/secret", file, "--sqlite", s.store))
 	require.Equal(t, "200 a", p.get(p.url+"/t/secret/notes"))
 	require.NotContains(t, p.database.Load(), "secret")
+	require.Equal(t, "k", succeed(s.exec("k", `printf %s "$LEASENODE_KEY"`)))
+	require.Empty(t, succeed(s.exec(name, `printf %s "$LEASENODE_KEY"`)))
 	succeed(s.run("database", "import", "tenants/inactive", file, "--sqlite", s.store))
 	require.Contains(t, succeed(s.run("forget", "tenants/inactive", "--evict")), "forgot tenants/sha256-")
 }

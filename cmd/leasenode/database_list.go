@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -69,14 +70,18 @@ func (a *app) listTenants(ctx context.Context, store *proxy.Store, floors proxy.
 	if a.output.value != "json" {
 		fmt.Fprintf(a.stdout, row, "KEY", "STORED BYTES", "LAST WRITE")
 	}
-	return store.List(ctx, floors, func(t proxy.Summary) error {
+	absent, err := store.List(ctx, floors, func(t proxy.Summary) error {
 		return a.show(t, func(w io.Writer) { fmt.Fprintf(w, row, t.Key, t.Bytes, t.LastWrite.Format(time.RFC3339)) })
 	})
+	if err == nil && absent > 0 {
+		a.notice("warning: %d tenants are not listed, because all their objects are missing", absent)
+	}
+	return err
 }
 
 func (a *app) listVersions(ctx context.Context, store *proxy.Store, floors proxy.Floors, key string) error {
 	versions, err := proxy.Versions(ctx, store, floors, key)
-	if err != nil {
+	if len(versions) == 0 && err != nil {
 		return err
 	}
 	rows := [][]string{{"VERSION", "WRITTEN", "NOTE"}}
@@ -87,5 +92,5 @@ func (a *app) listVersions(ctx context.Context, store *proxy.Store, floors proxy
 		}
 		rows = append(rows, row)
 	}
-	return a.show(map[string]any{"versions": versions}, func(w io.Writer) { writeColumns(w, rows) })
+	return errors.Join(a.show(map[string]any{"versions": versions}, func(w io.Writer) { writeColumns(w, rows) }), err)
 }

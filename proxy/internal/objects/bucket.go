@@ -284,7 +284,8 @@ func (b *bucket) putParts(
 			input := upload
 			input.PartNumber = part.PartNumber
 			section := io.NewSectionReader(content, offset, min(size, content.Size()-offset))
-			if part.ETag, err = b.putPart(ctx, input, section); err == nil {
+			part.ETag, err = b.putPart(ctx, input, section)
+			if err == nil {
 				noteTransfer(ctx, section.Size())
 			}
 			return err

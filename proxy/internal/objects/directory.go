@@ -12,6 +12,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -198,7 +199,8 @@ func (d directory) walk(ctx context.Context, dir string, visit func(Object)) err
 		visit(o)
 	}
 	for _, subdir := range found.subdirs {
-		if err = d.walk(ctx, subdir, visit); err != nil {
+		err = d.walk(ctx, dir+"/"+subdir, visit)
+		if err != nil {
 			break
 		}
 	}
@@ -216,24 +218,28 @@ func (d directory) readDir(dir string) (files []Object, subdirs []string, err er
 	}
 	defer root.Close()
 
-	entries, err := fs.ReadDir(root.FS(), ".")
+	// A store can have 100,000 subdirectories, so keep only their names.
+	opened, err := root.Open(".")
 	if err != nil {
 		return nil, nil, err
 	}
-	for _, entry := range entries {
-		name := dir + "/" + entry.Name()
-		if entry.IsDir() {
-			subdirs = append(subdirs, name)
-			continue
-		}
-		info, err := entry.Info()
-		if errors.Is(err, fs.ErrNotExist) {
-			continue
-		}
-		if err != nil {
+	defer opened.Close()
+	names, err := opened.Readdirnames(0)
+	if err != nil {
+		return nil, nil, err
+	}
+	slices.Sort(names)
+	for _, name := range names {
+		info, err := root.Lstat(name)
+		switch {
+		case errors.Is(err, fs.ErrNotExist):
+		case err != nil:
 			return nil, nil, err
+		case info.IsDir():
+			subdirs = append(subdirs, name)
+		default:
+			files = append(files, Object{Name: dir + "/" + name, Size: info.Size(), Time: info.ModTime()})
 		}
-		files = append(files, Object{Name: name, Size: info.Size(), Time: info.ModTime()})
 	}
 	return files, subdirs, nil
 }

@@ -74,7 +74,8 @@ func (s *Store) readPairing(ctx context.Context, cluster Cluster) (pairing, erro
 	if p.recordEpoch > 0 && json.Unmarshal([]byte(current.Record.Attributes[bindingAttribute]), &p.record) != nil {
 		p.record = binding{Location: "an unknown store"} // somebody else has acquired the key
 	}
-	if p.cluster, err = s.readClusterID(ctx, cluster); err != nil {
+	p.cluster, err = s.readClusterID(ctx, cluster)
+	if err != nil {
 		return pairing{}, err
 	}
 	p.manifest, err = s.readManifest(ctx)
@@ -234,19 +235,8 @@ func (s *Store) createManifest(ctx context.Context, b binding) error {
 	if err := s.putBytes(ctx, claim, nil); err != nil {
 		return err
 	}
-	contested := false
-	err = s.objects.List(ctx, objects.ClaimsDir, func(o objects.Object) {
-		contested = contested || objects.FinalName(o.Name) != claim
-	})
-	if err != nil {
-		return err
-	}
-	_, err = s.readManifest(ctx)
-	switch {
-	case contested || err == nil:
+	if err := s.checkSoleClaim(ctx, claim); err != nil {
 		_ = s.objects.Delete(ctx, []string{claim})
-		return s.wrongStore("another cluster has begun to use it")
-	case !errors.Is(err, ErrMissingStore):
 		return err
 	}
 	if err := s.writeManifest(ctx, b); err != nil {
@@ -254,6 +244,26 @@ func (s *Store) createManifest(ctx context.Context, b binding) error {
 	}
 	_ = s.objects.Delete(ctx, []string{claim}) // it no longer matters
 	return nil
+}
+
+func (s *Store) checkSoleClaim(ctx context.Context, claim string) error {
+	var other string
+	err := s.objects.List(ctx, objects.ClaimsDir, func(o objects.Object) {
+		if objects.FinalName(o.Name) != claim {
+			other = o.Name
+		}
+	})
+	if err != nil {
+		return err
+	}
+	_, err = s.readManifest(ctx)
+	if other != "" || err == nil {
+		return s.wrongStore("another cluster has begun to use it, as " + cmp.Or(other, objects.Manifest) + " shows")
+	}
+	if errors.Is(err, ErrMissingStore) {
+		return nil
+	}
+	return err
 }
 
 // withLock calls f while no other process of the cluster changes the binding.
@@ -313,7 +323,8 @@ func (s *Store) checkManifest(ctx context.Context) error {
 	if err == nil && current != b.binding {
 		b.depose(s.deposedError("a cluster has adopted it, or it was replaced"))
 	}
-	if err = cmp.Or(context.Cause(b.valid), err); err == nil {
+	err = cmp.Or(context.Cause(b.valid), err)
+	if err == nil {
 		b.confirmedAt.Store(int64(began))
 	}
 	return err

@@ -88,7 +88,8 @@ func (e *Edit) Store(ctx context.Context) (changed bool, err error) {
 	}
 	origin := f.Base
 	if absorbed := catalog.Absorbed(e.chain, f); len(absorbed) > 0 {
-		if f, err = e.copy.Merge(ctx, append(absorbed, f)); err != nil {
+		f, err = e.copy.Merge(ctx, append(absorbed, f))
+		if err != nil {
 			return false, err
 		}
 	}

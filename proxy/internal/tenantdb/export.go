@@ -98,8 +98,9 @@ func (s *Store) Export(ctx context.Context, req ExportRequest) (result Exported,
 		if err != nil {
 			return err
 		}
-		if head := earlier.Head(); head.Compare(l.Head()) > 0 && !l.Head().IsZero() {
-			return gapError{catalog.MissingError(head)}
+		isOlder := earlier.Head().Compare(l.Head()) > 0 && !l.Epoch().After(earlier.Epoch())
+		if isOlder && !l.Head().IsZero() { // an erasure is no gap
+			return gapError{catalog.MissingError(earlier.Head())}
 		}
 		result.Strays = l.Strays()
 		chain, err = r.restoreRequested(ctx, l.Catalog, req)

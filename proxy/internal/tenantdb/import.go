@@ -37,13 +37,15 @@ func NewSnapshot(ctx context.Context, path string) (*Snapshot, error) {
 }
 
 func (s *Snapshot) load(ctx context.Context, path string) (err error) {
-	if s.dir, err = s.workspace.NewDir("import"); err != nil {
+	s.dir, err = s.workspace.NewDir("import")
+	if err != nil {
 		return err
 	}
 	if err := s.dir.Load(ctx, path); err != nil {
 		return err
 	}
-	if s.file, err = s.dir.Snapshot(ctx); err != nil {
+	s.file, err = s.dir.Snapshot(ctx)
+	if err != nil {
 		return fmt.Errorf("read %s: %w", path, err)
 	}
 	return nil

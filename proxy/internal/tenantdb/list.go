@@ -54,11 +54,21 @@ type Summary struct {
 	LastWrite time.Time `json:"last_write"`
 }
 
-// List visits each tenant that has a database, until visit fails. It sends one request per 1,000 objects.
-func (s *Store) List(ctx context.Context, floors Floors, visit func(Summary) error) error {
+// List visits each tenant that has a database, until visit fails. It sends one request per 1,000 objects. absent is how
+// many more tenants the index has than the store, and can be too high during an erasure.
+func (s *Store) List(ctx context.Context, floors Floors, visit func(Summary) error) (absent int, err error) {
 	ctx, stop := context.WithCancelCause(objects.WithRetryLimit(ctx, DefaultTimeout))
 	defer stop(nil)
-	err := s.listTenants(ctx, floors, func(t tenant, l listing) {
+	err = s.objects.List(ctx, indexDir, func(o objects.Object) {
+		if objects.FinalName(o.Name) == o.Name {
+			absent++
+		}
+	})
+	if err != nil {
+		return 0, err
+	}
+	err = s.listTenants(ctx, floors, func(t tenant, l listing) {
+		absent--
 		if l.Head().IsZero() || ctx.Err() != nil {
 			return
 		}
@@ -72,7 +82,20 @@ func (s *Store) List(ctx context.Context, floors Floors, visit func(Summary) err
 			stop(err)
 		}
 	})
-	return cmp.Or(context.Cause(ctx), err)
+	return max(0, absent), cmp.Or(context.Cause(ctx), err)
+}
+
+// CheckTenant returns [ErrNoData] unless the store has objects of a tenant, or should have.
+func (s *Store) CheckTenant(ctx context.Context, key string) error {
+	t := s.tenant(key)
+	l, err := t.list(objects.WithRetryLimit(ctx, DefaultTimeout), catalog.Epoch{})
+	if _, absent := errors.AsType[gapError](err); absent {
+		return nil
+	}
+	if err == nil && l.IsEmpty() {
+		return t.noDataError()
+	}
+	return err
 }
 
 // StoredVersion is a version that [Store.Export] can write.
@@ -84,7 +107,8 @@ type StoredVersion struct {
 }
 
 // Versions returns a tenant's history, oldest first, followed by the last version of each series of strays. It reads
-// only the beginning of each file, so an export can still find one corrupt.
+// only the beginning of each file, so an export can still find one corrupt. If the current version lacks a file, it
+// returns the others with [ErrCorrupt].
 func (s *Store) Versions(ctx context.Context, floors Floors, key string) (versions []StoredVersion, err error) {
 	ctx = objects.WithRetryLimit(ctx, DefaultTimeout)
 	t := s.tenant(key)
@@ -97,6 +121,9 @@ func (s *Store) Versions(ctx context.Context, floors Floors, key string) (versio
 			return t.noDataError()
 		}
 		versions, err = t.readTimes(ctx, l.Catalog)
+		if _, missing := l.Chain(l.Head()); err == nil && missing != nil {
+			return gapError{missing}
+		}
 		return err
 	})
 	return versions, err

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"path/filepath"
 	"runtime"
 	"testing"
 	"time"
@@ -21,7 +22,10 @@ type generatedStore struct {
 	tenants int
 }
 
-func (s generatedStore) List(_ context.Context, _ string, visit func(objects.Object)) error {
+func (s generatedStore) List(_ context.Context, dir string, visit func(objects.Object)) error {
+	if dir == indexDir {
+		return nil
+	}
 	for i := range s.tenants {
 		dir := (&Store{service: "notes"}).tenant(fmt.Sprint("notes/", i)).dir
 		visit(objects.Object{Name: dir + "/pages-1.1.1-from-0.0.0.ltx", Size: 4, Time: time.Unix(1e9, 0)})
@@ -41,8 +45,9 @@ func TestListStreams(t *testing.T) {
 	}
 	before := heap()
 	listed := 0
-	err := NewStore(generatedStore{tenants: tenants}, "notes").List(t.Context(), Floors{}, func(s Summary) error {
-		if listed++; listed == tenants {
+	_, err := NewStore(generatedStore{tenants: tenants}, "notes").List(t.Context(), Floors{}, func(s Summary) error {
+		listed++
+		if listed == tenants {
 			require.Equal(t, Summary{Key: "notes/99999", Bytes: 7, LastWrite: time.Unix(2e9, 0).UTC()}, s)
 			require.Less(t, heap()-before, int64(1<<20))
 		}
@@ -50,6 +55,22 @@ func TestListStreams(t *testing.T) {
 	})
 	require.NoError(t, err)
 	require.Equal(t, tenants, listed)
+}
+
+func TestListRevealsMissingObjects(t *testing.T) {
+	r := newService(t).replica()
+	absent, incomplete := r.start("notes/absent").write("a"), r.start(acme).write("a", "b")
+	absent.stop()
+	incomplete.stop()
+	require.NoError(t, os.RemoveAll(filepath.Join(r.dir, absent.tenant.dir)))
+	require.NoError(t, os.Remove(filepath.Join(r.dir, incomplete.tenant.fileName(incomplete.chain[1]))))
+
+	count, err := r.config.Store.List(t.Context(), Floors{}, func(Summary) error { return nil })
+	require.NoError(t, err)
+	require.Equal(t, 1, count)
+	versions, err := r.config.Store.Versions(t.Context(), Floors{}, acme)
+	require.ErrorIs(t, err, ErrCorrupt)
+	require.Len(t, versions, 1)
 }
 
 // Every later version must read this store. Never regenerate it: add another for a new format.

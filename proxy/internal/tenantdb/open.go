@@ -132,7 +132,8 @@ func (m *Manager) restore(ctx context.Context, d *Database, a acceptance) error 
 
 	d.copy = local.NewCopy(dir, d.epoch(), d.objects.Head())
 	if len(d.chain) > 0 {
-		if d.storedState, err = d.copy.Attach(ctx); err != nil {
+		d.storedState, err = d.copy.Attach(ctx)
+		if err != nil {
 			return errors.Join(err, d.copy.Close())
 		}
 	}
@@ -237,7 +238,8 @@ func (d *Database) prepareToStore() (err error) {
 	if len(d.chain) == 0 {
 		ctx, cancel := context.WithTimeout(d.usable, d.manager.config.Timeout)
 		defer cancel()
-		if d.storedState, err = d.copy.Attach(ctx); err != nil {
+		d.storedState, err = d.copy.Attach(ctx)
+		if err != nil {
 			return err
 		}
 	}

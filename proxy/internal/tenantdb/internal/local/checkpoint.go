@@ -125,10 +125,17 @@ func (c *Copy) pauseReader(ctx context.Context) error {
 	for paused := time.Duration(0); paused <= longestBusySleep+2*step && c.ApplicationCheckpoints(); paused += step {
 		time.Sleep(step)
 	}
-	if _, err := c.reader.Exec(beginRead); err != nil {
-		return err
+	for ctx.Err() == nil {
+		_, err := c.reader.Exec(beginRead)
+		if err == nil {
+			return c.capture(ctx)
+		}
+		if !isBusy(err) { // it is busy while another connection repairs the index
+			return err
+		}
+		_, _ = c.reader.Exec("ROLLBACK")
 	}
-	return c.capture(ctx)
+	return context.Cause(ctx)
 }
 
 // AssistCheckpoints calls [Copy.AssistCheckpoint] until done is ready or ctx ends. It is for a copy whose

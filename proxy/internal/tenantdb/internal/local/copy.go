@@ -115,10 +115,12 @@ func (c *Copy) attach() (err error) {
 			return err
 		}
 	}
-	if c.database, err = os.Open(c.Path()); err != nil {
+	c.database, err = os.Open(c.Path())
+	if err != nil {
 		return err
 	}
-	if c.index, err = os.Open(c.indexPath()); err != nil {
+	c.index, err = os.Open(c.indexPath())
+	if err != nil {
 		return err
 	}
 	c.unused = c.readActivity()

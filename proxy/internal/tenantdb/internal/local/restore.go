@@ -217,7 +217,8 @@ func (a *arrivingFile) read(p []byte) (n int, err error) {
 		p = p[:min(int64(len(p)), current.Offset+current.Length-a.offset)]
 	}
 	if a.file == nil {
-		if a.file, err = os.Open(a.path); err != nil {
+		a.file, err = os.Open(a.path)
+		if err != nil {
 			return 0, err
 		}
 	}
