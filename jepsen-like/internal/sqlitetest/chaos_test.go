@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/memdir"
+	"github.com/leasenode/leasenode/internal/test/mutants"
 	"github.com/leasenode/leasenode/internal/test/proctest"
 	"github.com/leasenode/leasenode/internal/test/seaweed"
 )
@@ -49,28 +50,38 @@ func TestSQLiteChaos(t *testing.T) {
 
 	for _, c := range controls() {
 		t.Run("control-"+c.Name, func(t *testing.T) {
-			proxy := c.build(t) // before any run starts, because the compiler would starve it
+			proxy := build(t, c.Mutant) // before any run starts, because the compiler would starve it
 			t.Parallel()
-			code, output := h.run(t, trial{proxy: proxy, application: examples["node"], store: "s3", faults: c.faults, seed: *first})
-			require.Equal(t, exitViolation, code, "the harness must notice a proxy without this rule: %s", c.Rule)
-			require.Regexp(t, `application lost \d+ of \d+ acknowledged writes`, output)
+			result := h.run(t, trial{proxy: proxy, application: examples["node"], store: "s3", faults: c.faults, seed: *first})
+			require.Equal(t, exitViolation, result.code, "the harness must notice a proxy without this rule: %s", c.Rule)
+			require.Regexp(t, `application lost \d+ of \d+ acknowledged writes`, result.output)
 		})
 	}
+	// These measure the time to recover, so they use the thresholds of a release.
 	for store, faults := range map[string]string{"dir": "lose-peer,lose-store", "s3": "lose-cluster,lose-store"} {
 		t.Run("containment-"+store, func(t *testing.T) {
 			t.Parallel()
-			code, output := h.run(t, trial{proxy: h.leasenode, application: examples["node"], store: store, faults: faults, seed: *first})
-			require.Equal(t, exitPass, code, "exit code of the harness")
-			require.Regexp(t, `pass +containment +2 faults`, output)
+			result := h.run(t, trial{proxy: h.leasenode, application: examples["node"], store: store, faults: faults, seed: *first})
+			require.Equal(t, exitPass, result.code, "exit code of the harness")
+			require.Regexp(t, `pass +containment +2 faults`, result.output)
 		})
+	}
+
+	proxy := build(t, mutants.Mutant{Name: "low-thresholds"})
+	covered := map[string]*coverage{"dir": {}, "s3": {}}
+	for store, c := range covered {
+		t.Cleanup(func() { c.check(t, store) }) // after the parallel subtests
 	}
 	for seed := *first; seed < *first+*seeds; seed++ {
 		for name, application := range examples {
-			for _, store := range []string{"dir", "s3"} {
+			for store, c := range covered {
 				t.Run(fmt.Sprintf("%s-%s-%d", name, store, seed), func(t *testing.T) {
 					t.Parallel()
-					code, _ := h.run(t, trial{proxy: h.leasenode, application: application, store: store, faults: "owner", seed: seed})
-					require.Equal(t, exitPass, code, "exit code of the harness")
+					result := h.run(t, trial{
+						proxy: proxy, application: application, store: store, faults: "owner", seed: seed,
+					})
+					c.add(t, result.dir)
+					require.Equal(t, exitPass, result.code, "exit code of the harness")
 				})
 			}
 		}
@@ -92,8 +103,15 @@ type trial struct {
 	seed        int
 }
 
-// run returns the exit code and the output of the harness.
-func (h harness) run(t *testing.T, tr trial) (int, string) {
+// outcome is what the harness has left after a trial.
+type outcome struct {
+	code   int
+	output string
+	dir    string // has the report and the logs
+}
+
+func (h harness) run(t *testing.T, tr trial) outcome {
+	dir := runDir(t)
 	store, location := "dir", "{dir}"
 	if tr.store == "s3" {
 		store = h.s3.URL
@@ -102,21 +120,24 @@ func (h harness) run(t *testing.T, tr trial) (int, string) {
 	args := []string{
 		"--append", "POST /tenants/{key}/notes", "--read", "GET /tenants/{key}/notes",
 		"--store", store, "--faults", tr.faults, "--seed", strconv.Itoa(tr.seed),
-		"--leasenode", h.leasenode, "--out", runDir(t),
+		"--leasenode", h.leasenode, "--out", dir,
 		// Each fault runs once, and brings its own burst of writes. With little other load, trials can share a CPU.
 		"--time", "1s", "--pause", "2s", "--keys", "6", "--clients", "0",
 		"--nodes", "1", // no fault here affects a node
 		"--", tr.proxy, "proxy", "--service", "notes", "--key", "/tenants/{key}/", "--sqlite", location,
-		"--sqlite-retention", "1s", // so that garbage is deleted during the run
-		"--",
+		"--sqlite-retention", "3s", // so that garbage is deleted during the run
+		"--log-level", "debug", "--log-format", "text",
 	}
-	cmd := exec.CommandContext(t.Context(), h.path, slices.Concat(args, tr.application)...)
+	if tr.proxy != h.leasenode { // with low thresholds, tenants also fall asleep before all their garbage is due
+		args = append(args, "--idle-timeout", "2s")
+	}
+	cmd := exec.CommandContext(t.Context(), h.path, slices.Concat(args, []string{"--"}, tr.application)...)
 	cmd.Dir = root
 	cmd.Env = append(cmd.Environ(), h.s3.Env(h.s3.URL)...)
 	output, err := cmd.CombinedOutput()
 	require.NotNil(t, cmd.ProcessState, "start the harness: %v", err)
 	t.Logf("%s", output)
-	return cmd.ProcessState.ExitCode(), string(output)
+	return outcome{code: cmd.ProcessState.ExitCode(), output: string(output), dir: dir}
 }
 
 // runDir returns a directory in memory, so that trials do not wait for each other's fsync. If the

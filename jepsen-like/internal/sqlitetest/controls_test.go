@@ -74,27 +74,29 @@ func controls() []control {
 	}
 }
 
-// Every control must still match the source.
+// Every control, with the low thresholds, must still match the source.
 func TestControlsAreUpToDate(t *testing.T) {
 	for _, c := range controls() {
-		c.overlay(t)
+		overlay(t, c.Mutant)
 	}
 }
 
-// overlay applies the control's edits to copies of the source files, and returns the file for "go build
-// -overlay".
-func (c control) overlay(t *testing.T) string {
+// overlay applies the low thresholds and the edits of m to copies of the source files, and returns the file for
+// "go build -overlay".
+func overlay(t *testing.T, m mutants.Mutant) string {
 	dir, err := filepath.Abs(root)
 	require.NoError(t, err)
-	overlay, err := c.Overlay(dir, t.TempDir())
+	m.Edits = append(lowThresholds(), m.Edits...)
+	path, err := m.Overlay(dir, t.TempDir())
 	require.NoError(t, err)
-	return overlay
+	return path
 }
 
-// build returns the path of the control's leasenode binary.
-func (c control) build(t *testing.T) string {
+// build returns the path of a leasenode binary with that overlay.
+func build(t *testing.T, m mutants.Mutant) string {
 	binary := filepath.Join(t.TempDir(), "leasenode")
-	cmd := exec.CommandContext(t.Context(), "go", "build", "-ldflags=-w", "-overlay", c.overlay(t), "-o", binary, "./cmd/leasenode")
+	cmd := exec.CommandContext(t.Context(), "go", "build", "-ldflags=-w", "-overlay", overlay(t, m), "-o", binary,
+		"./cmd/leasenode")
 	cmd.Dir = root
 	output, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s", output)

@@ -2,5 +2,6 @@
 // which "make chaos-sqlite" runs. Start with TestSQLiteChaos.
 //
 // The Node.js and Python examples must pass on a directory and on SeaweedFS. Each control is a proxy
-// without one safety rule, and must lose data: that shows that the faults reach the rule.
+// without one safety rule, and must lose data: that shows that the faults reach the rule. Both are built with
+// low thresholds, so that small databases are merged, cached and cleaned up too.
 package sqlitetest
