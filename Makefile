@@ -142,11 +142,11 @@ test-kubernetes: test-binaries image-files ## install Kubernetes and execute its
 
 # The cases mostly wait, so two CPUs can run seven at once. Debian installs HAProxy in /usr/sbin.
 .PHONY: test-compat
-test-compat: export PATH := $(TOOLS_PREFIX)-compat/bin:$(TOOLS_PREFIX)-node24/bin:$(PATH):$(TOOLS_PREFIX)-operations/bin:/usr/sbin
+test-compat: export PATH := $(TOOLS_PREFIX)-compat/bin:$(TOOLS_PREFIX)-node24/bin:$(TOOLS_PREFIX)-php/bin:$(PATH):$(TOOLS_PREFIX)-operations/bin:/usr/sbin
 test-compat: test-binaries ## install third-party servers and test them behind the proxy (Debian); ARGS="-run TestCompatibility/uwsgi"
 	.ci/install compat
 	cd proxy/internal/compat/testdata && npm ci --ignore-scripts --prefer-offline --no-audit --no-fund
-	@$(GO_TEST) ./proxy/internal/compat -count=1 -v -parallel 7 -timeout 10m $(ARGS) -compat
+	@$(GO_TEST) ./proxy/internal/compat -count=1 -v -parallel 7 -timeout 20m $(ARGS) -compat
 
 .PHONY: test-systemd
 test-systemd: build ## execute the systemd guide on three containers (Debian); needs root; ARGS=tls|plain

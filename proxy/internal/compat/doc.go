@@ -7,4 +7,7 @@
 // the outcome of each edit. The tests compare the outcomes, the journals and the cluster's epochs.
 //
 // To add an application, write a server, a client, a section of the guide and a row in applications.
+//
+// TestRecipes runs the applications in testdata/recipes with --sqlite, by the commands of
+// docs/guides/frameworks.md. If you change a file that the guide shows, change the guide too.
 package compat

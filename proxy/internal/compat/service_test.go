@@ -158,6 +158,6 @@ func start(t *testing.T, command proccluster.Command) *proccluster.Process {
 func find(t *testing.T, pattern, text string) string {
 	t.Helper()
 	match := regexp.MustCompile(pattern).FindStringSubmatch(text)
-	require.NotNil(t, match, "%s has no match for %q", guidePath, pattern)
+	require.NotNil(t, match, "the guide has no match for %q", pattern)
 	return match[1]
 }

@@ -1,0 +1,11 @@
+from django.db import migrations, models
+
+
+class Migration(migrations.Migration):
+    operations = [
+        migrations.CreateModel(
+            "Note",
+            [("id", models.BigAutoField(primary_key=True)), ("body", models.TextField())],
+            options={"db_table": "notes"},
+        )
+    ]
