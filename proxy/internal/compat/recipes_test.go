@@ -50,6 +50,11 @@ class Migration(migrations.Migration):
     dependencies = [("notes", "0002_author")]
     operations = [migrations.RunPython(lambda *_: time.sleep(3600))]`,
 	},
+	{
+		name: "knex", section: "Knex", migration: "migrations/2_author.js",
+		hangFile: "migrations/3_hang.js", hang: `export const config = { transaction: false }; // commits the others
+export const up = () => new Promise(() => {}), down = up;`,
+	},
 }
 
 // TestRecipesGuideShowsTheFiles checks that each code block of the guide, except for commands, is the file that the
