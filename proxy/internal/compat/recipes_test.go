@@ -41,6 +41,8 @@ type recipe struct {
 	compiled bool
 }
 
+const endlessQuery = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT count(*) FROM n;"
+
 var recipes = []recipe{
 	{
 		name: "django", section: "Django", migration: "notes/migrations/0002_author.py",
@@ -54,6 +56,10 @@ class Migration(migrations.Migration):
 		name: "knex", section: "Knex", migration: "migrations/2_author.js",
 		hangFile: "migrations/3_hang.js", hang: `export const config = { transaction: false }; // commits the others
 export const up = () => new Promise(() => {}), down = up;`,
+	},
+	{
+		name: "php", section: "PHP with PDO", migration: "migrations/002_author.sql",
+		hangFile: "migrations/003_hang.sql", hang: endlessQuery,
 	},
 }
 

@@ -1,0 +1,5 @@
+<?php
+
+require __DIR__ . '/database.php';
+
+migrate(database());
