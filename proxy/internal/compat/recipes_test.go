@@ -61,6 +61,10 @@ export const up = () => new Promise(() => {}), down = up;`,
 		name: "php", section: "PHP with PDO", migration: "migrations/002_author.sql",
 		hangFile: "migrations/003_hang.sql", hang: endlessQuery,
 	},
+	{
+		name: "go", section: "Go with database/sql", migration: "migrations/002_author.sql",
+		hangFile: "migrations/003_hang.sql", hang: endlessQuery, compiled: true,
+	},
 }
 
 // TestRecipesGuideShowsTheFiles checks that each code block of the guide, except for commands, is the file that the
