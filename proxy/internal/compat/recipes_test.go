@@ -53,6 +53,12 @@ class Migration(migrations.Migration):
     operations = [migrations.RunPython(lambda *_: time.sleep(3600))]`,
 	},
 	{
+		name: "sqlalchemy", section: "SQLAlchemy with Alembic", migration: "migrations/versions/2_author.py",
+		hangFile: "migrations/versions/3_hang.py", hang: `import time
+revision, down_revision = "3", "2"
+def upgrade(): time.sleep(3600)`,
+	},
+	{
 		name: "knex", section: "Knex", migration: "migrations/2_author.js",
 		hangFile: "migrations/3_hang.js", hang: `export const config = { transaction: false }; // commits the others
 export const up = () => new Promise(() => {}), down = up;`,
