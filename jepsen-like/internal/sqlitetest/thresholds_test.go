@@ -35,7 +35,8 @@ func lowThresholds() []mutants.Edit {
 		lower("cache.go", "minCachedBytes", "256 << 10", "0"),
 		lower("tenant.go", "minGarbageMarkers", "16", "2"),
 		lower("maintenance.go", "deletionInterval", "10 * time.Second", "time.Second"),
-		lower("cleanup.go", "cleanupInterval", "24 * time.Hour", "3 * time.Second"),
+		// Each cleanup lists every tenant, which is expensive for SeaweedFS.
+		lower("cleanup.go", "cleanupInterval", "24 * time.Hour", "10 * time.Second"),
 		{File: tenantdb + "cleanup.go", Old: "10*time.Minute + ", New: ""},
 
 		// These two only log what a released proxy does not.
