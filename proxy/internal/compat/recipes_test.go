@@ -59,6 +59,10 @@ revision, down_revision = "3", "2"
 def upgrade(): time.sleep(3600)`,
 	},
 	{
+		name: "rails", section: "Rails", migration: "db/migrate/2_add_author.rb",
+		hangFile: "db/migrate/3_hang.rb", hang: `class Hang < ActiveRecord::Migration[6.1]; def up; sleep; end; end`,
+	},
+	{
 		name: "knex", section: "Knex", migration: "migrations/2_author.js",
 		hangFile: "migrations/3_hang.js", hang: `export const config = { transaction: false }; // commits the others
 export const up = () => new Promise(() => {}), down = up;`,

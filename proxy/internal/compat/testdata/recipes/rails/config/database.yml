@@ -1,0 +1,3 @@
+production:
+  adapter: sqlite3
+  database: "<%= ENV.fetch('LEASENODE_DATABASE', ':memory:') %>"

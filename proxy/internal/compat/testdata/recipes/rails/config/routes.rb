@@ -1,0 +1,4 @@
+Rails.application.routes.draw do
+  resources :notes, only: :create
+  get "up", to: proc { [204, {}, []] }
+end
