@@ -2,6 +2,8 @@ package main
 
 import (
 	"context"
+	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -10,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/logtest"
 )
@@ -22,15 +25,21 @@ func runDialing(ctx context.Context, line string) outcome {
 }
 
 // TestCommandsUseOrRejectConnectionFlags checks that no command silently ignores a global flag. Given a bogus
-// value, a command must either fail because of that value, or say that it does not use the flag.
+// value, a command must either fail or warn because of that value, or say that it does not use the flag.
 func TestCommandsUseOrRejectConnectionFlags(t *testing.T) {
-	t.Chdir(t.TempDir())
+	dir := t.TempDir()
+	require.NoError(t, os.CopyFS(filepath.Join(dir, "store"), os.DirFS("../../proxy/internal/tenantdb/testdata/format2")))
+	t.Chdir(dir)
+	require.Equal(t, exitOK, runDialing(t.Context(), "database export notes/Acme acme.db --sqlite store").code)
 	blamesFlag := regexp.MustCompile(`bogus|cluster.(id|ID)|token-file is`)
 	// These are complete command lines for the commands that need arguments.
 	lines := append(timedCommands(),
 		"backup end-hold-off --no-holders-left",
 		"proxy --service x --listen x --key x",
-		"database import x/x x --sqlite x",
+		"database adopt notes --sqlite store",
+		"database exec notes/Acme --sqlite store -- true",
+		"database import notes/Acme acme.db --sqlite store",
+		"database list notes --sqlite store",
 		"serve --id n1 --data-dir d --peer-addr 127.0.0.1:1 --api-addr 127.0.0.1:2 --cluster n1=127.0.0.1:1")
 	eachCommand((&app{output: newChoice("table", "json")}).rootCommand(), func(cmd *cobra.Command) {
 		line := strings.TrimPrefix(cmd.CommandPath(), "leasenode ")
@@ -54,7 +63,8 @@ func TestCommandsUseOrRejectConnectionFlags(t *testing.T) {
 			cancel()
 			flag := strings.Fields(flags)[0]
 			rejected := strings.Contains(got.stderr, "does not use "+flag)
-			if got.code == exitOK || (!rejected && !blamesFlag.MatchString(got.stdout+got.stderr)) {
+			silent := got.code == exitOK && !strings.Contains(got.stderr, "warning:")
+			if silent || (!rejected && !blamesFlag.MatchString(got.stdout+got.stderr)) {
 				t.Errorf("%s ignores %s: %+v", line, flag, got)
 			}
 			// The help must list exactly the flags that the command uses.
