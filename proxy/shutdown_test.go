@@ -310,7 +310,7 @@ func TestStartupWaitsForASlowCluster(t *testing.T) {
 		store.FailAll(leasetest.Get, leasetest.Fault{DelayBefore: 8 * time.Second})
 		const threads = 1
 		a := s.launch(threads, store)
-		time.Sleep(17 * time.Second) // until the first two reads have succeeded
+		time.Sleep(25 * time.Second) // until the first three reads have succeeded
 		require.True(s, a.ready())
 	})
 }
