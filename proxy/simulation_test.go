@@ -268,9 +268,12 @@ func (r *replica) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 		sleep(r.running, d)
 	case "answer":
 		w.Header().Set("Content-Type", "text/event-stream")
-		for ; d > 0 && sleep(request.Context(), time.Second); d -= time.Second {
+		// On the fake clock, a write could coincide with each tick of the proxy, which would see a blocked client.
+		const offset = time.Microsecond
+		for ; d > 0 && sleep(request.Context(), time.Second-offset); d -= time.Second {
 			fmt.Fprintln(w)
 			w.(http.Flusher).Flush()
+			time.Sleep(offset)
 		}
 	case "socket": // echoes, and then saves for the duration
 		conn, buffer, _ := http.NewResponseController(w).Hijack()
