@@ -74,7 +74,7 @@ CLUSTER_PACKAGES = ./clients ./cmd/leasenode ./deploy/containertest ./holder/e2e
 # programs. The simulation takes six times as long with it, so only "make nightly" combines the two.
 PLAIN_PACKAGES = $(addprefix ./jepsen-like/internal/,sim sim/coverage model report) \
 	$(addprefix ./internal/test/,smoke importrules mutants proctest repo) \
-	./docs/spec ./admin/inspect ./deploy/containertest ./clients ./holder/internal/core
+	./docs/spec ./admin/inspect ./deploy/containertest ./clients ./holder/internal/core ./proxy/internal/tenantdb/internal/catalog
 
 # $(call all-except,PACKAGES) lists the other packages of the root module.
 all-except = $(filter-out $(shell $(GO) list $(1)),$(shell $(GO) list $(SLOW_PACKAGES) ./...))
