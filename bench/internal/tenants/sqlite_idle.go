@@ -96,7 +96,8 @@ func (t *sqliteTrial) startServiceFor(ctx context.Context, tenants int) (*servic
 
 // proxiesFor returns how many proxies the tenants need, if each proxy can have descriptorsMax files open.
 func proxiesFor(tenants int, descriptorsMax uint64) (int, error) {
-	capacity := math.Floor(float64(descriptorsMax) * descriptorShare / descriptorsPerTenant)
+	const lastingShare = 0.9 // the proxy keeps the other places for provisional tenants
+	capacity := math.Floor(float64(descriptorsMax) * descriptorShare / descriptorsPerTenant * lastingShare)
 	proxies := int(math.Ceil(float64(tenants) / capacity))
 	if proxies > replicasMax {
 		return 0, fmt.Errorf("%d file descriptors are too few for %d tenants: raise ulimit -Hn", descriptorsMax, tenants)

@@ -129,9 +129,9 @@ func TestWritersDetectLostRows(t *testing.T) {
 	}
 }
 
-// A proxy can serve one tenant for every 8 file descriptors of its limit. The benchmark has at most four proxies.
+// A proxy can serve about one tenant for every 9 file descriptors of its limit. The benchmark has at most four proxies.
 func TestProxiesFor(t *testing.T) {
-	for limit, want := range map[uint64]int{65536: 1, 32768: 2, 16384: 3} {
+	for limit, want := range map[uint64]int{65536: 1, 32768: 2, 20000: 3, 16384: 3} {
 		if got, err := proxiesFor(5000, limit); got != want {
 			t.Errorf("proxiesFor(5000, %d) = %d, %v, want %d", limit, got, err, want)
 		}
