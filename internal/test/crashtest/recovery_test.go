@@ -125,9 +125,11 @@ func recoverAtNewAddresses(c *cluster, b *runbook) {
 // restart.
 func recoverCorruptState(c *cluster, b *runbook) {
 	b.corruptRecord("k")
-	// A backup verifies the state, which saves waiting for the periodic check.
-	if b.command("leasenode backup save "+b.backups+" --timeout 5s --endpoints "+c.Nodes[n3].APIAddr).Run() == nil {
-		c.T.Error("a corrupt state was saved")
+	// A backup verifies the state, which saves waiting for the periodic check. If the client has discovered the other
+	// nodes by then, one of them produces the backup.
+	out, err := b.command("leasenode backup save " + b.backups + " --timeout 5s --endpoints " + c.Nodes[n3].APIAddr).Output()
+	if err == nil && !regexp.MustCompile(`by node n[12]\n`).Match(out) {
+		c.T.Errorf("a corrupt state was saved:\n%s", out)
 	}
 	c.checkExit(n3, node.ExitStorage, "the stored state is corrupt")
 	c.Start(n3)
