@@ -120,7 +120,7 @@ func (f *faultyStore) takeFault(call storeCall) storeFault {
 // call follows the retry policy, as a real store does.
 func (f *faultyStore) call(ctx context.Context, operation, name string, apply func()) error {
 	call := storeCall{operation + " " + abbreviate(name), apply}
-	_, err := objects.Retry(ctx, func(ctx context.Context, _ func()) (any, error) {
+	_, err := objects.Retry(ctx, 0, func(ctx context.Context, _ func()) (any, error) {
 		if !sleep(ctx, storeLatency) {
 			return nil, context.Cause(ctx)
 		}

@@ -157,8 +157,8 @@ func configureTransport(t *http.Transport) {
 }
 
 // send applies [Retry] to a request to S3.
-func send[T any](ctx context.Context, attempt Attempt[T]) (T, error) {
-	return Retry(ctx, func(ctx context.Context, progress func()) (T, error) {
+func send[T any](ctx context.Context, size int64, attempt Attempt[T]) (T, error) {
+	return Retry(ctx, size, func(ctx context.Context, progress func()) (T, error) {
 		value, err := attempt(ctx, progress)
 		if isPermanent(err) {
 			err = Permanent(err)
@@ -233,7 +233,7 @@ func (b *bucket) Put(ctx context.Context, name string, content *io.SectionReader
 	if err != nil {
 		return err
 	}
-	_, err = send(ctx, func(ctx context.Context, progress func()) (any, error) {
+	_, err = send(ctx, content.Size(), func(ctx context.Context, progress func()) (any, error) {
 		return b.client.PutObject(ctx, &s3.PutObjectInput{
 			Bucket: &b.name, Key: b.key(name), Body: newBody(content, progress), ContentMD5: sum,
 		})
@@ -246,7 +246,7 @@ func (b *bucket) Put(ctx context.Context, name string, content *io.SectionReader
 
 // putInParts does not use the SDK's transfer manager, which copies each part to memory.
 func (b *bucket) putInParts(ctx context.Context, key *string, content *io.SectionReader) error {
-	upload, err := send(ctx, func(ctx context.Context, _ func()) (*s3.CreateMultipartUploadOutput, error) {
+	upload, err := send(ctx, 0, func(ctx context.Context, _ func()) (*s3.CreateMultipartUploadOutput, error) {
 		return b.client.CreateMultipartUpload(ctx, &s3.CreateMultipartUploadInput{Bucket: &b.name, Key: key})
 	})
 	if err != nil {
@@ -302,7 +302,7 @@ func (b *bucket) putPart(
 	if err != nil {
 		return nil, err
 	}
-	return send(ctx, func(ctx context.Context, progress func()) (*string, error) {
+	return send(ctx, content.Size(), func(ctx context.Context, progress func()) (*string, error) {
 		attempt := part
 		attempt.Body = newBody(content, progress)
 		result, err := b.client.UploadPart(ctx, &attempt)
@@ -314,7 +314,7 @@ func (b *bucket) putPart(
 }
 
 func (b *bucket) complete(ctx context.Context, upload s3.CompleteMultipartUploadInput) error {
-	_, err := send(WithRetryLimit(ctx, maxSilence), func(ctx context.Context, _ func()) (any, error) {
+	_, err := send(WithRetryLimit(ctx, maxSilence), 0, func(ctx context.Context, _ func()) (any, error) {
 		_, err := b.client.CompleteMultipartUpload(ctx, new(upload))
 		if !hasCode(err, "NoSuchUpload") {
 			return nil, err
@@ -329,7 +329,7 @@ func (b *bucket) complete(ctx context.Context, upload s3.CompleteMultipartUpload
 }
 
 func (b *bucket) Get(ctx context.Context, name string, part Range) ([]byte, error) {
-	content, err := send(ctx, func(ctx context.Context, progress func()) ([]byte, error) {
+	content, err := send(ctx, 0, func(ctx context.Context, progress func()) ([]byte, error) {
 		object, err := b.client.GetObject(ctx, &s3.GetObjectInput{
 			Bucket: &b.name,
 			Key:    b.key(name),
@@ -393,7 +393,7 @@ func (b *bucket) List(ctx context.Context, dir string, visit func(Object)) error
 }
 
 func (b *bucket) listPage(ctx context.Context, request s3.ListObjectsV2Input) (*s3.ListObjectsV2Output, error) {
-	return send(ctx, func(ctx context.Context, _ func()) (*s3.ListObjectsV2Output, error) {
+	return send(ctx, 0, func(ctx context.Context, _ func()) (*s3.ListObjectsV2Output, error) {
 		page, err := b.client.ListObjectsV2(ctx, new(request))
 		if err != nil {
 			return nil, err
@@ -413,7 +413,7 @@ func (b *bucket) Delete(ctx context.Context, names []string) error {
 		for _, name := range batch {
 			request.Objects = append(request.Objects, types.ObjectIdentifier{Key: b.key(name)})
 		}
-		deleted, err := send(ctx, func(ctx context.Context, _ func()) (bool, error) {
+		deleted, err := send(ctx, 0, func(ctx context.Context, _ func()) (bool, error) {
 			result, err := b.client.DeleteObjects(ctx, &s3.DeleteObjectsInput{Bucket: &b.name, Delete: request})
 			return err == nil && len(result.Errors) == 0, err
 		})
@@ -429,7 +429,7 @@ func (b *bucket) Delete(ctx context.Context, names []string) error {
 
 func (b *bucket) deleteEach(ctx context.Context, names []string) error {
 	for _, name := range names {
-		_, err := send(ctx, func(ctx context.Context, _ func()) (any, error) {
+		_, err := send(ctx, 0, func(ctx context.Context, _ func()) (any, error) {
 			return b.client.DeleteObject(ctx, &s3.DeleteObjectInput{Bucket: &b.name, Key: b.key(name)})
 		})
 		if err != nil && statusOf(err) != http.StatusNotFound {

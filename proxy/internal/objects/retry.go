@@ -14,6 +14,9 @@ const (
 	// time doubles up to maxStall.
 	firstStall = 2 * time.Second
 	maxStall   = 30 * time.Second
+	// An upload gets another second for this many bytes. Buffers and the store's own work hide its progress, and to
+	// repeat it would add much to the load of a store that is merely busy.
+	uploadBytesPerSecond = 2 << 20
 	// maxSilence is when a stalled attempt is canceled. Until then it may still succeed, so a slow store stays usable.
 	maxSilence = 2 * time.Minute
 
@@ -62,9 +65,9 @@ func WithRetryObserver(ctx context.Context, observer func(error)) context.Contex
 }
 
 // Retry is the retry policy of every request to a store. It returns the first success or [Permanent] error, or
-// [ErrUnavailable] when ctx ends or its retry limit has passed.
-func Retry[T any](ctx context.Context, attempt Attempt[T]) (T, error) {
-	return retry(ctx, firstStall, attempt)
+// [ErrUnavailable] when ctx ends or its retry limit has passed. size is how many bytes of content an attempt uploads.
+func Retry[T any](ctx context.Context, size int64, attempt Attempt[T]) (T, error) {
+	return retry(ctx, min(firstStall+time.Duration(size/uploadBytesPerSecond)*time.Second, maxStall), attempt)
 }
 
 // running is an attempt that has not ended.

@@ -31,6 +31,7 @@ func hang(ctx context.Context, _ int, _ func()) error { return pause(ctx, 24*tim
 
 func TestRetryFollowsOnePolicy(t *testing.T) {
 	for name, test := range map[string]struct {
+		size     int64
 		store    behavior
 		attempts []float64 // when each begins, in seconds
 		end      float64
@@ -46,6 +47,11 @@ func TestRetryFollowsOnePolicy(t *testing.T) {
 		"slow store": {
 			store:    func(ctx context.Context, _ int, _ func()) error { return pause(ctx, 25*time.Second) },
 			attempts: []float64{0, 2, 6, 14}, end: 25,
+		},
+		"large upload to a slow store": {
+			size:     16 << 20,
+			store:    func(ctx context.Context, _ int, _ func()) error { return pause(ctx, 25*time.Second) },
+			attempts: []float64{0, 10}, end: 25,
 		},
 		"long transfer": {
 			store: func(ctx context.Context, _ int, progress func()) error {
@@ -88,7 +94,7 @@ func TestRetryFollowsOnePolicy(t *testing.T) {
 				var attempts []float64
 				began := time.Now()
 				ctx := objects.WithRetryLimit(t.Context(), 30*time.Second)
-				_, err := objects.Retry(ctx, func(ctx context.Context, progress func()) (any, error) {
+				_, err := objects.Retry(ctx, test.size, func(ctx context.Context, progress func()) (any, error) {
 					mu.Lock()
 					number := len(attempts)
 					attempts = append(attempts, time.Since(began).Seconds())
@@ -108,7 +114,7 @@ func TestRetryKeepsFewAttemptsInALongOutage(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
 		running := make(chan struct{}, 10)
-		_, err := objects.Retry(ctx, func(ctx context.Context, _ func()) (any, error) {
+		_, err := objects.Retry(ctx, 0, func(ctx context.Context, _ func()) (any, error) {
 			running <- struct{}{}
 			defer func() { <-running }()
 			if len(running) == cap(running) {
