@@ -121,7 +121,11 @@ func (a *app) editDatabase(ctx context.Context, store *proxy.Store, l *holder.Le
 	}
 	changed := false
 	if err == nil {
-		changed, err = edit.Store(ctx)
+		storing, stopWatching := a.cancelOnSignal(ctx, 0)
+		changed, err = edit.Store(storing)
+		if caught := stopWatching(); caught != 0 && err != nil {
+			err = fmt.Errorf("the upload was ended by a signal (%v): %w", caught, err)
+		}
 	}
 	if err != nil {
 		path, keepErr := edit.Keep()

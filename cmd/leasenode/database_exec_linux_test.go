@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -33,7 +34,7 @@ func (s *notesService) exec(key, script string) outcome { return s.launchExec(ke
 func (s *notesService) edit(key string) *editor {
 	e := &editor{notes: new(notesProxy), exitFile: filepath.Join(s.t.TempDir(), "exit")}
 	require.NoError(s.t, syscall.Mkfifo(e.exitFile, 0o600))
-	e.program = s.launchExec(key, `trap 'exit 0' TERM; echo "$LEASENODE_KEY $LEASENODE_DATABASE"; `+
+	e.program = s.launchExec(key, `trap 'trap "" TERM; exit 0' TERM; echo "$LEASENODE_KEY $LEASENODE_DATABASE"; `+
 		`read code <`+e.exitFile+`; exit $code`)
 	polltest.Eventually(s.t, waitTimeout, "the command runs", func() bool { return strings.Contains(e.stdout.String(), "\n") })
 	fields := strings.Fields(e.stdout.String())
@@ -90,6 +91,17 @@ func TestExecKeepsTheFileThatItCannotStore(t *testing.T) {
 			require.NoError(s.t, os.Rename(s.store, s.store+".away"))
 			defer func() { require.NoError(s.t, os.Rename(s.store+".away", s.store)) }()
 			return e.exit(s.t, "0")
+		},
+		"upload interrupted": func(s *notesService, e *editor) outcome {
+			dir := filepath.Join(s.store, "tenants")
+			require.NoError(s.t, os.Rename(dir, dir+".away"))
+			require.NoError(s.t, os.Symlink(dir, dir)) // an error that is retried
+			defer func() { require.NoError(s.t, errors.Join(os.Remove(dir), os.Rename(dir+".away", dir))) }()
+			polltest.Eventually(s.t, waitTimeout, "the upload ends", func() bool {
+				_ = e.cmd.Process.Signal(syscall.SIGTERM) // at the first, the command exits with 0
+				return strings.Contains(e.stderr.String(), "ended by a signal")
+			})
+			return e.finish(s.t)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -25,7 +25,7 @@ func (r *lockCall) acquireUntilSignal(
 	waiter *waitingClient,
 ) (*holder.Lease, error) {
 	const immediately = 0
-	acquireCtx, stopWatching := r.cancelOnSignal(ctx, immediately)
+	acquireCtx, stopWatching := r.app.cancelOnSignal(ctx, immediately)
 	l, err := r.acquire(acquireCtx, h, waiter)
 	caught := stopWatching()
 	if caught == 0 {
@@ -142,7 +142,7 @@ func (r *lockCall) waitInQueue(ctx context.Context, h *holder.Holder) (*holder.L
 
 // cancelOnSignal returns a context that is canceled cancelDelay after a signal such as SIGTERM. The caller must call
 // stopWatching, which returns that signal, or 0.
-func (r *lockCall) cancelOnSignal(
+func (a *app) cancelOnSignal(
 	ctx context.Context,
 	cancelDelay time.Duration,
 ) (_ context.Context, stopWatching func() syscall.Signal) {
@@ -150,7 +150,7 @@ func (r *lockCall) cancelOnSignal(
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		caught = r.app.signals.AwaitStop(ctx)
+		caught = a.signals.AwaitStop(ctx)
 		if caught != 0 {
 			select {
 			case <-time.After(cancelDelay):

@@ -60,7 +60,7 @@ func (r *lockCall) abandon(ctx context.Context, h *holder.Holder, cause error) e
 	const cancelDelay = time.Second
 	ctx, cancel := context.WithTimeout(ctx, r.app.timeout)
 	defer cancel()
-	ctx, stopWatching := r.cancelOnSignal(ctx, cancelDelay)
+	ctx, stopWatching := r.app.cancelOnSignal(ctx, cancelDelay)
 	_ = h.Shutdown(ctx) // if this fails, the grant expires
 	caught := stopWatching()
 	if caught != 0 {
