@@ -98,8 +98,15 @@ func ImportKey(ctx context.Context, cluster lease.Store, tenant string) (string,
 		given = hashedNames
 	}
 	recorded, err := given.propose(ctx, cluster, service)
-	if recorded == hashedNames {
-		return HashedKey(tenant), err
+	switch {
+	case err != nil:
+		return "", err
+	case recorded == hashedNames:
+		return HashedKey(tenant), nil
+	case given == hashedNames:
+		return "", &lease.InvalidError{
+			Field: "key", Problem: "is a hash", Limit: "the original key, because this service does not hash its keys",
+		}
 	}
-	return tenant, err
+	return tenant, nil
 }

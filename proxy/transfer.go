@@ -61,8 +61,8 @@ func StoredKey(ctx context.Context, store *Store, key string) (string, error) {
 	return underEitherName(key, func(key string) (string, error) { return key, store.CheckTenant(ctx, key) })
 }
 
-// underEitherName tries a key and its hash, because the cluster, which knows the right one, may be down. The plain name
-// goes first: without hashing, a client can choose the hash as its own key.
+// underEitherName tries a key and its hash, because the cluster, which knows the right one, may be down. Only a service
+// that hashes keys has a tenant that is named like a hash.
 func underEitherName[T any](key string, read func(key string) (T, error)) (T, error) {
 	result, plainErr := read(key)
 	if !errors.Is(plainErr, tenantdb.ErrNoData) {

@@ -186,9 +186,14 @@ func (a *app) importDatabase(ctx context.Context, t transfer, snapshot *proxy.Sn
 		if err := a.bind(ctx, c, t.store); err != nil {
 			return err
 		}
+		// A new cluster does not know whether the service hashes its keys, but the store may have the tenant.
+		key, err := proxy.StoredKey(ctx, t.store, t.key)
+		if err != nil {
+			key = t.key
+		}
 		naming, cancel := a.withTimeout(ctx)
 		defer cancel()
-		key, err := proxy.ImportKey(naming, c, t.key)
+		key, err = proxy.ImportKey(naming, c, key)
 		if err != nil {
 			return err
 		}

@@ -362,18 +362,23 @@ func TestDatabaseOfAHashedKeyIsFoundByTheOriginal(t *testing.T) {
 	require.Empty(t, succeed(s.exec(name, `printf %s "$LEASENODE_KEY"`)))
 	succeed(s.run("database", "import", "tenants/inactive", file, "--sqlite", s.store))
 	require.Contains(t, succeed(s.run("forget", "tenants/inactive", "--evict")), "forgot tenants/sha256-")
+
+	p.terminate(t)
+	s = s.withNewCluster()
+	s.succeed("database", "adopt", "tenants", "--sqlite", s.store, "--yes")
+	s.succeed("database", "import", "tenants/k", file, "--sqlite", s.store)
+	require.Equal(t, "200 a", s.startProxy("--key", "Cookie: sid={key}").awaitNotes())
 }
 
-func TestExportIgnoresATenantThatIsNamedLikeTheHash(t *testing.T) {
+// Commands that are given the key k would find such a tenant.
+func TestTenantCannotBeNamedLikeTheHashOfAnother(t *testing.T) {
 	s := newNotesService(t)
 	p := s.startProxy()
-	require.Equal(t, "200 genuine", p.note("genuine"))
-	require.Contains(t, p.get(p.url+"/t/sha256-8254c329a92850f6d539dd376f4816ee/notes"), "200") // the hash of "k"
+	require.Equal(t, "200 a", p.note("a"))
+	const name = "sha256-8254c329a92850f6d539dd376f4816ee"
+	require.Regexp(t, "^400 ", p.get(p.url+"/t/"+name+"/notes?x"))
 
 	file := filepath.Join(t.TempDir(), "export")
-	result := launch(t, "database", "export", "tenants/k", file, "--sqlite", s.store).finish(t)
-	require.Zero(t, result.code, result.stderr)
-	content, err := os.ReadFile(file)
-	require.NoError(t, err)
-	require.Contains(t, string(content), "genuine")
+	require.Equal(t, exitOK, s.export(file).code)
+	require.Contains(t, s.run("database", "import", "tenants/"+name, file, "--sqlite", s.store).stderr, "is a hash")
 }

@@ -93,6 +93,11 @@ func (rules *Rules) Find(r *http.Request) (string, error) {
 		return "", fmt.Errorf("%w: add it as in '%s', or have the path listed with --keyless",
 			ErrMissing, strings.Join(rules.patterns, "' or '"))
 	}
+	// Commands look for a tenant under its key and under the hash of that, so the two must never be different tenants.
+	if !rules.Hashed() && IsHash(found.key) {
+		return "", invalidf("%q with %d more characters is reserved for hashed keys; use another prefix",
+			hashPrefix, 2*hashBytes)
+	}
 	return found.result()
 }
 

@@ -93,6 +93,7 @@ func TestPathKeyHasOneReading(t *testing.T) {
 		"/t/a%00":                        rejected(`'\x00'`),
 		"/t/%FF":                         rejected("0xFF"),
 		"/t/" + strings.Repeat("x", 201): rejected("limit is 200"),
+		"/t/" + keys.Hash("victim"):      rejected("reserved for hashed keys"),
 		"/HOOK/":                         rejected("reserved"),
 	})
 }
