@@ -22,7 +22,8 @@ newest. With -o json, each tenant is one line. For SERVICE/KEY, list the version
 "export --at" can write.
 
 The command asks the cluster which tenants were erased, and omits them. If the cluster is
-down or lost, it warns, and may then list a tenant whose objects no proxy has deleted yet.`,
+down or lost, it warns, and may then list a tenant whose objects no proxy has deleted yet.
+It fails after the list if the store has lost a tenant.`,
 		Example: `  leasenode database list notes --sqlite s3://bucket/notes
   leasenode database list notes/acme --sqlite s3://bucket/notes`,
 		Args: arguments{what: "SERVICE or SERVICE/KEY", min: 1, max: 1}.check,
@@ -74,7 +75,8 @@ func (a *app) listTenants(ctx context.Context, store *proxy.Store, floors proxy.
 		return a.show(t, func(w io.Writer) { fmt.Fprintf(w, row, t.Key, t.Bytes, t.LastWrite.Format(time.RFC3339)) })
 	})
 	if err == nil && absent > 0 {
-		a.notice("warning: %d tenants are not listed, because all their objects are missing", absent)
+		return fmt.Errorf("the list is incomplete, because the store has lost all objects of %d of its tenants; "+
+			"copy them back from a backup, or import or erase those tenants", absent)
 	}
 	return err
 }

@@ -55,20 +55,17 @@ type Summary struct {
 }
 
 // List visits each tenant that has a database, until visit fails. It sends one request per 1,000 objects. absent is how
-// many more tenants the index has than the store, and can be too high during an erasure.
+// many more tenants the index has than the store.
 func (s *Store) List(ctx context.Context, floors Floors, visit func(Summary) error) (absent int, err error) {
 	ctx, stop := context.WithCancelCause(objects.WithRetryLimit(ctx, DefaultTimeout))
 	defer stop(nil)
-	err = s.objects.List(ctx, indexDir, func(o objects.Object) {
-		if objects.FinalName(o.Name) == o.Name {
-			absent++
-		}
-	})
+	indexed, err := s.countIndexed(ctx)
 	if err != nil {
 		return 0, err
 	}
+	found := 0
 	err = s.listTenants(ctx, floors, func(t tenant, l listing) {
-		absent--
+		found++
 		if l.Head().IsZero() || ctx.Err() != nil {
 			return
 		}
@@ -82,7 +79,20 @@ func (s *Store) List(ctx context.Context, floors Floors, visit func(Summary) err
 			stop(err)
 		}
 	})
-	return max(0, absent), cmp.Or(context.Cause(ctx), err)
+	if err := cmp.Or(context.Cause(ctx), err); err != nil || indexed <= found {
+		return 0, err
+	}
+	remaining, err := s.countIndexed(ctx) // a tenant may have been erased meanwhile
+	return max(0, min(indexed, remaining)-found), err
+}
+
+func (s *Store) countIndexed(ctx context.Context) (count int, err error) {
+	err = s.objects.List(ctx, indexDir, func(o objects.Object) {
+		if objects.FinalName(o.Name) == o.Name {
+			count++
+		}
+	})
+	return count, err
 }
 
 // CheckTenant returns [ErrNoData] unless the store has objects of a tenant, or should have.
