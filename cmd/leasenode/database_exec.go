@@ -15,6 +15,8 @@ import (
 	"github.com/leasenode/leasenode/proxy"
 )
 
+const keptWarning = "the tenant serves again, and importing that file would discard its writes from now on"
+
 func (a *app) databaseExecCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "exec SERVICE/KEY [flags] -- COMMAND ARG...",
@@ -24,6 +26,7 @@ the path of its database in LEASENODE_DATABASE, and LEASENODE_KEY and LEASENODE_
 the headers of a request. LEASENODE_KEY is empty if you give only the hash of a key.
 
 The tenant is taken from its owner, as for an import. Its requests wait, and then get 503.
+If another command has the tenant, this one waits for it, up to about --timeout.
 
 If COMMAND exits with 0, its changes are stored together. Otherwise none is. If the lease is
 lost or the upload fails, the database is kept in a file, which the error names.
@@ -110,7 +113,7 @@ func (a *app) editDatabase(ctx context.Context, store *proxy.Store, l *holder.Le
 		// A console can exit so because of one mistyped statement. In a loop, the files would only pile up.
 		if a.onTerminal() && edit.HasChanges() {
 			if path, err := edit.Keep(); err == nil {
-				command.Print("they are kept in %s, which you can import", path)
+				command.Print("they are kept in %s (%s)", path, keptWarning)
 			}
 		}
 		return err
@@ -132,7 +135,7 @@ func (a *app) editDatabase(ctx context.Context, store *proxy.Store, l *holder.Le
 		if keepErr != nil {
 			return fmt.Errorf("%w; cannot keep the database either: %v", err, keepErr)
 		}
-		return fmt.Errorf("%w; the database with the command's changes is kept in %s", err, path)
+		return fmt.Errorf("%w; the database with the command's changes so far is kept in %s (%s)", err, path, keptWarning)
 	}
 	if changed && a.onTerminal() {
 		command.Print("stored the changes to %s", l.Key())

@@ -70,6 +70,22 @@ func TestExecStoresAllChangesOrNone(t *testing.T) {
 	require.NoFileExists(t, e.notes.database.Load().(string))
 }
 
+func TestExecDoesNotEvictAnother(t *testing.T) {
+	s := newNotesService(t)
+	p := s.startProxy()
+	require.Equal(t, "200 a", p.note("a"))
+	e := s.edit("k")
+	e.notes.add("b")
+
+	impatient := launch(t, "database", "exec", "tenants/k", "--sqlite", s.store, "--endpoints", s.cluster.Endpoints()[0],
+		"--timeout", "2s", "--", "true").finish(t)
+	require.Contains(t, impatient.stderr, "another command has the key")
+	next := s.launchExec("k", "true")
+	require.Equal(t, exitOK, e.exit(t, "0").code)
+	require.Equal(t, exitOK, next.finish(t).code)
+	require.Equal(t, "200 ab", p.awaitNotes())
+}
+
 func TestExecPassesOnSignals(t *testing.T) {
 	s := newNotesService(t)
 	p := s.startProxy()
@@ -189,4 +205,11 @@ func TestListAndExecKnowOnlyTheTenantsThatExist(t *testing.T) {
 	require.Equal(t, exitOK, result.code)
 	require.Equal(t, 3, strings.Count(result.stdout, `{"key":"tenants/`))
 	require.Contains(t, result.stderr, "may include erased tenants")
+
+	// A job on all tenants must not succeed on some.
+	dirs, _ := filepath.Glob(filepath.Join(s.store, "tenants", "t-k-*"))
+	require.NoError(t, os.RemoveAll(dirs[0]))
+	result = s.run("database", "list", "tenants", "--sqlite", s.store)
+	require.Equal(t, exitFailed, result.code)
+	require.Contains(t, result.stderr, "the list is incomplete")
 }
