@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -176,6 +177,13 @@ func TestOperationsPage(t *testing.T) {
 	o.do("Run a nightly job on each tenant")
 	require.Equal(t, "a", p.notes("acme"))
 
+	o.env = append(o.env, "BEFORE="+time.Now().Format(time.RFC3339Nano))
+	o.shell(fmt.Sprintf(query, "DELETE FROM notes"))
+	p.addNote("acme", "later")
+	o.do("Undo a bad DELETE")
+	require.Equal(t, "later,a", p.notes("acme"))
+	o.shell(fmt.Sprintf(query, "DELETE FROM notes WHERE rowid = 1"))
+
 	const check = "Check that all tenants can be restored"
 	require.Equal(t, 3, strings.Count(o.do(check), "exported"))
 	o.do("Back up the store")
@@ -183,6 +191,8 @@ func TestOperationsPage(t *testing.T) {
 	o.shell(`cp -R "$BACKUP" damaged; for file in damaged/tenants/t-acme-*/*.ltx; do truncate -s 200 "$file"; done`)
 	_, err = o.try("STORE=damaged\n" + o.command(check))
 	require.ErrorContains(t, err, "exit status 123")
+	_, err = o.try("rm -r damaged/tenants/t-acme-*; STORE=damaged; set +e\n" + o.command("List the tenants") + o.command(check))
+	require.Error(t, err)
 
 	p.addNote("acme", "b")
 	o.do("Recover one tenant from a backup")

@@ -238,6 +238,23 @@ func TestSpaceIsBoundedAndHistoryIsPrecise(t *testing.T) {
 	}
 }
 
+// The second epoch is a command that deletes rows by mistake, between the writes of a busy tenant.
+func TestHistoryKeepsTheVersionBeforeAnEpoch(t *testing.T) {
+	w := &writer{retention: 48 * time.Hour, now: time.Unix(1e9, 0)}
+	for _, writes := range []int{149, 1, 1000} {
+		w.move(t)
+		for range writes {
+			w.now = w.now.Add(10 * time.Millisecond)
+			w.write()
+		}
+	}
+	kept := func(upload catalog.File) bool {
+		return slices.ContainsFunc(w.History(), func(f catalog.File) bool { return f.Version == upload.Version })
+	}
+	require.True(t, kept(w.uploads[148]))
+	require.Less(t, len(w.History()), 400, "the history is thinned")
+}
+
 // Every file but the snapshot is older than the retention here, so only the spare remains of the earlier chain.
 func TestSpareRestoresTheHeadWithoutItsSnapshot(t *testing.T) {
 	w := &writer{retention: time.Hour, now: time.Unix(1e9, 0)}

@@ -20,6 +20,10 @@ const (
 	maxCopies = 4
 )
 
+// retainedOrigins is how many epochs keep the version from which they have started. That is the last one before an
+// import, a command or a migration, which is what an operator most often needs back.
+const retainedOrigins = 8
+
 // A density says how much history is retained: the interval between retained versions is their age divided by
 // the density. At a density of 4, the versions of an hour ago are up to 15 minutes apart, and those of a day ago
 // up to 6 hours.
@@ -40,11 +44,13 @@ func (c Catalog) retainedFiles(headChain []File, now time.Time, retention time.D
 	}
 	maxBytes := maxCopies*databaseBytes + negligibleBytes
 
-	for _, d := range []density{everyVersion, 1024, 256, 64, 16, 4} {
-		t := thinning{now: now, retention: retention, density: d}
-		files = t.files(history)
-		if len(files) <= maxFiles && Bytes(files) <= maxBytes {
-			break
+	t := thinning{now: now, retention: retention}
+	for _, t.origins = range []int{retainedOrigins, 1, 0} {
+		for _, t.density = range []density{everyVersion, 1024, 256, 64, 16, 4} {
+			files = t.files(history)
+			if len(files) <= maxFiles && Bytes(files) <= maxBytes {
+				return files
+			}
 		}
 	}
 	return files
@@ -55,6 +61,7 @@ type thinning struct {
 	now       time.Time
 	retention time.Duration
 	density   density
+	origins   int
 }
 
 // files returns the files that restore the head and the retained versions. It goes from the newest to the oldest,
@@ -63,9 +70,14 @@ func (t thinning) files(history []File) []File {
 	var files []File
 	isBase := map[Version]bool{} // the versions that a retained file applies to
 	lifetimes := t.lifetimes(history)
+	origins := 0
 	for i, f := range slices.Backward(history) {
 		isHead := i == len(history)-1
-		if isHead || isBase[f.Version] || t.retains(lifetimes[i]) {
+		isOrigin := !isHead && history[i+1].Version.Epoch != f.Version.Epoch
+		if isOrigin {
+			origins++
+		}
+		if isHead || isBase[f.Version] || t.retains(lifetimes[i], isOrigin && origins <= t.origins) {
 			files = append(files, f)
 			isBase[f.Base] = true
 		}
@@ -90,7 +102,8 @@ func (t thinning) lifetimes(history []File) []lifetime {
 	return lifetimes
 }
 
-// retains reports whether to keep the version with the lifetime l, even if no other version needs it as a base.
+// retains reports whether to keep the version with the lifetime l, even if no other version needs it as a base. One
+// that is exempt is not thinned.
 //
 // Think of sampling the database at every multiple of some interval. A version is kept if it was current at one of
 // those times. With an interval of 8, a version that was current from 14 to 17 is kept, for the sample at 16. One
@@ -98,12 +111,12 @@ func (t thinning) lifetimes(history []File) []lifetime {
 //
 // The interval grows as the version ages, but is always a power of two. Every multiple of 16 is also one of 8, so a
 // version that will be needed for the longer interval is not deleted under the shorter one.
-func (t thinning) retains(l lifetime) bool {
+func (t thinning) retains(l lifetime, exempt bool) bool {
 	age := t.now.Sub(l.replacedAt)
 	if age >= t.retention {
 		return false
 	}
-	if t.density == everyVersion {
+	if exempt || t.density == everyVersion {
 		return true
 	}
 	maxInterval := (age + time.Minute) / time.Duration(t.density) // the minute keeps it above 0 for new versions
