@@ -20,6 +20,8 @@ import (
 const (
 	// port is that of every program. Each has a loopback address of its own.
 	port = "10000"
+	// startTimeout is how long a program has to listen. It may migrate its database first.
+	startTimeout = 5 * time.Minute
 	// stopTimeout is how long a program has to exit after SIGTERM.
 	stopTimeout = 3 * time.Second
 )
@@ -73,6 +75,9 @@ func (l *launcher) start(t tenant, database string) int {
 	p, err := l.launch(t, database)
 	if err == nil {
 		err = p.awaitListening()
+		if err != nil {
+			p.stop()
+		}
 	}
 	if err != nil {
 		log.Printf("cannot start %s: %v", t.key, err)
@@ -117,15 +122,24 @@ func (l *launcher) launch(t tenant, database string) (*program, error) {
 	return p, nil
 }
 
-// findHost returns a random one of the 16 million loopback addresses. Unlike with a choice of ports, another
-// tenant is then very unlikely to get the address of a program that has just exited, or has yet to listen.
+// randomHost returns one of the 16 million loopback addresses. Unlike with a choice of ports, another tenant is then
+// very unlikely to get the address of a program that has just exited, or has yet to listen.
+func randomHost() string {
+	return net.IPv4(127, 1+rand.N[byte](254), rand.N[byte](255), 1+rand.N[byte](254)).String()
+}
+
 func findHost() (string, error) {
-	host := net.IPv4(127, 1+rand.N[byte](254), rand.N[byte](255), 1+rand.N[byte](254)).String()
+	host := randomHost()
 	listener, err := net.Listen("tcp", net.JoinHostPort(host, port))
 	if err != nil {
 		return "", err
 	}
 	return host, listener.Close()
+}
+
+func isListening(address string) bool {
+	conn, err := net.DialTimeout("tcp", address, time.Second)
+	return err == nil && conn.Close() == nil
 }
 
 // program is the process of one tenant.
@@ -136,18 +150,22 @@ type program struct {
 	exited  chan struct{}
 }
 
-// awaitListening has no time limit, because the program may be migrating its database.
 func (p *program) awaitListening() error {
-	for {
-		if conn, err := net.DialTimeout("tcp", p.address, time.Second); err == nil {
-			return conn.Close()
-		}
+	timeout := time.After(startTimeout)
+	for !isListening(p.address) {
 		select {
 		case <-p.exited:
 			return errors.New("the program has exited")
+		case <-timeout:
+			return errors.New("the program does not listen on $HOST:$PORT")
 		case <-time.After(5 * time.Millisecond):
 		}
 	}
+	// Such a program would get the requests of other tenants.
+	if isListening(net.JoinHostPort(randomHost(), port)) {
+		return errors.New("a program listens on all addresses, but must listen only on $HOST")
+	}
+	return nil
 }
 
 func (p *program) stop() {

@@ -266,4 +266,17 @@ func TestProcessPerTenant(t *testing.T) {
 	second := o.startProxy(serve)
 	check(second, "acme", "hello", "again")
 	check(second, "globex", "other")
+
+	second.stop()
+	careless := o.startProxy(strings.Replace(serve, "$HOST:$PORT", ":$PORT", 1))
+	polltest.Eventually(t, clustertest.Timeout, "the program to be refused", func() bool {
+		request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+careless.addr+"/v1/health", nil)
+		require.NoError(t, err)
+		request.Host = "acme.localhost"
+		response, err := http.DefaultClient.Do(request)
+		require.NoError(t, err)
+		require.NoError(t, response.Body.Close())
+		require.NotEqual(t, http.StatusOK, response.StatusCode)
+		return strings.Contains(careless.Output(), "must listen only on $HOST")
+	})
 }
