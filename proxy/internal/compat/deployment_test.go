@@ -174,11 +174,11 @@ func (r *recipeReplica) awaitNoTenants(t *testing.T) {
 	})
 }
 
-// openFiles returns the files that the application's processes have open, including deleted ones. It omits sockets and
+// openFiles returns the files that the replica's processes have open, including deleted ones. It omits sockets and
 // pipes, because the proxy keeps a varying number of idle connections.
 func (r *recipeReplica) openFiles() (paths []string) {
 	processes, _ := r.Tree()
-	for _, process := range processes[1:] {
+	for _, process := range processes {
 		links, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", process.Pid))
 		for _, link := range links {
 			if path, err := os.Readlink(link); err == nil && filepath.IsAbs(path) {

@@ -1,9 +1,11 @@
 package compat_test
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -131,6 +133,18 @@ func TestRecipes(t *testing.T) {
 			}
 		})
 	}
+	t.Run("django content types", func(t *testing.T) {
+		t.Parallel()
+		d := newDeployment(t, binaries.Leasenode(t), recipes[0])
+		d.startReplica(d.copyRecipe())
+		require.NoError(t, errors.Join(d.addNote("customer-1", "a"), d.addNote("customer-2", "a")))
+		file := d.export("customer-2") // as if another release had created it
+		require.NoError(t, exec.Command("sqlite3", file, "UPDATE django_content_type SET id = id + 100").Run())
+		d.database("import", "notes/customer-2", file)
+		for range 10 { // reach every worker
+			require.NoError(t, errors.Join(d.addNote("customer-1", "b"), d.addNote("customer-2", "b")))
+		}
+	})
 	t.Run("control", func(t *testing.T) {
 		t.Parallel()
 		checkNaiveDjangoMixesTenants(newDeployment(t, binaries.Leasenode(t), recipes[0]))

@@ -1,7 +1,7 @@
 import os
 
 ALLOWED_HOSTS = [".example.com"]
-INSTALLED_APPS = ["notes"]
+INSTALLED_APPS = ["django.contrib.contenttypes", "notes"]
 ROOT_URLCONF = "notes.urls"
 
 MIDDLEWARE = ["notes.tenants.middleware"]  # before any other
