@@ -89,6 +89,19 @@ func HashedKey(tenant string) string {
 	return service + "/" + keys.Hash(key)
 }
 
+// LeaseKey returns the key of the lease of the tenant SERVICE/KEY, and any other key unchanged.
+func LeaseKey(ctx context.Context, cluster lease.Store, key string) (string, error) {
+	service, _, isTenant := strings.Cut(key, "/")
+	if !isTenant {
+		return key, nil
+	}
+	current, err := cluster.Get(ctx, lease.GetRequest{Key: namingKey(service)})
+	if naming(current.Record.Owner) == hashedNames {
+		return HashedKey(key), err
+	}
+	return key, err
+}
+
 // ImportKey returns the key of the lease under which to import the tenant SERVICE/KEY. If the service has never run,
 // ImportKey records that its tenants are named like this one, so that a proxy that would not find it cannot start.
 func ImportKey(ctx context.Context, cluster lease.Store, tenant string) (string, error) {

@@ -362,6 +362,7 @@ func TestDatabaseOfAHashedKeyIsFoundByTheOriginal(t *testing.T) {
 	require.Empty(t, succeed(s.exec(name, `printf %s "$LEASENODE_KEY"`)))
 	succeed(s.run("database", "import", "tenants/inactive", file, "--sqlite", s.store))
 	require.Contains(t, succeed(s.run("forget", "tenants/inactive", "--evict")), "forgot tenants/sha256-")
+	require.Contains(t, s.run("forget", "tenants/retired", "--evict").stderr, "acquire tenants/sha256-")
 
 	p.terminate(t)
 	s = s.withNewCluster()

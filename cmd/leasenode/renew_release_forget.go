@@ -208,15 +208,16 @@ forgotten key, with its history.`,
 func (a *app) evictAndForget(ctx context.Context, c clusterClient, key string) error {
 	reading, cancel := a.withTimeout(ctx)
 	defer cancel()
+	key, err := proxy.LeaseKey(reading, c, key)
+	if errors.Is(err, lease.ErrUnavailable) { // after any other error, the caller has no access to such a service
+		return err
+	}
 	current, err := c.Get(reading, lease.GetRequest{Key: key})
 	if err != nil {
 		return err
 	}
-	if current.Record.Epoch == 0 { // it may be a tenant whose service hashes keys
-		current, err = c.Get(reading, lease.GetRequest{Key: proxy.HashedKey(key)})
-	}
-	if err != nil || current.Record.Epoch == 0 {
-		return fmt.Errorf("%q is not in the cluster: check its spelling, which is percent-encoded or hashed for a tenant; "+
+	if current.Record.Epoch == 0 {
+		return fmt.Errorf("%q is not in the cluster: check its spelling, which is percent-encoded for a tenant; "+
 			"if it was retired, first run %s",
 			key, a.suggestFor("acquire", key, "--owner", "operator", "--ttl", "1s"))
 	}
