@@ -156,7 +156,7 @@ the upload. Requests in progress are cut, and new ones wait. It is safe to retry
 	skipCheck := cmd.Flags().Bool("skip-check", false,
 		"import FILE even if it seems corrupt, as some extensions of SQLite make it")
 	a.defineTransfer(cmd, func(ctx context.Context, t transfer) error {
-		ctx, finish := a.showProgress(ctx, "importing")
+		_, finish := a.showProgress(ctx, "reading and checking "+quote.Cell(t.path))
 		defer finish()
 		snapshot, err := proxy.NewSnapshot(ctx, t.path)
 		if err != nil {
@@ -168,6 +168,8 @@ the upload. Requests in progress are cut, and new ones wait. It is safe to retry
 				return fmt.Errorf("check %s: %w; if your application's SQLite finds it intact, add --skip-check", t.path, err)
 			}
 		}
+		finish()
+		ctx, finish = a.showProgress(ctx, "importing")
 		epoch, err := a.importDatabase(ctx, t, snapshot)
 		finish()
 		if err != nil {
@@ -218,7 +220,11 @@ func (a *app) showProgress(ctx context.Context, activity string) (_ context.Cont
 		for seconds := 1; ; seconds++ {
 			select {
 			case <-time.After(time.Second):
-				fmt.Fprintf(a.stderr, "%s%s: %d s, %d MB transferred", clearLine, activity, seconds, transferred.Load()/1e6)
+				line := fmt.Sprintf("%s: %d s", activity, seconds)
+				if megabytes := transferred.Load() / 1e6; megabytes > 0 {
+					line += fmt.Sprintf(", %d MB transferred", megabytes)
+				}
+				fmt.Fprint(a.stderr, clearLine+line)
 			case <-running.Done():
 				if seconds > 1 {
 					fmt.Fprint(a.stderr, clearLine)

@@ -89,7 +89,9 @@ func (a *app) execCommand(key string, l *holder.Lease, args []string) supervisor
 
 // editDatabase runs command on the database of l, and stores its changes if it succeeds.
 func (a *app) editDatabase(ctx context.Context, store *proxy.Store, l *holder.Lease, command supervisor.Command) error {
-	edit, err := store.BeginEdit(ctx, l)
+	restoring, finish := a.showProgress(ctx, "restoring")
+	edit, err := store.BeginEdit(restoring, l)
+	finish()
 	if err != nil {
 		return err
 	}
@@ -125,7 +127,9 @@ func (a *app) editDatabase(ctx context.Context, store *proxy.Store, l *holder.Le
 	changed := false
 	if err == nil {
 		storing, stopWatching := a.cancelOnSignal(ctx, 0)
+		storing, finish := a.showProgress(storing, "storing the changes")
 		changed, err = edit.Store(storing)
+		finish()
 		if caught := stopWatching(); caught != 0 && err != nil {
 			err = fmt.Errorf("the upload was ended by a signal (%v): %w", caught, err)
 		}

@@ -48,6 +48,35 @@ func (e *editor) exit(t *testing.T, code string) outcome {
 	return e.finish(t)
 }
 
+// stallStore makes requests for tenants fail with an error that is retried.
+func (s *notesService) stallStore() (heal func()) {
+	dir := filepath.Join(s.store, "tenants")
+	require.NoError(s.t, errors.Join(os.Rename(dir, dir+".away"), os.Symlink(dir, dir)))
+	return func() { require.NoError(s.t, errors.Join(os.Remove(dir), os.Rename(dir+".away", dir))) }
+}
+
+func TestDatabaseCommandsUseTheTerminal(t *testing.T) {
+	s := newNotesService(t)
+	p := s.startProxy()
+	require.Equal(t, "200 a", p.note("a"))
+	database := func(args ...string) *screen {
+		command := []string{binaries.Leasenode(t), "database", args[0], "--sqlite", s.store}
+		return startScreen(t, `"$@"; echo "exit $?"`, append(command, args[1:]...)...)
+	}
+
+	console := database("exec", "tenants/k", "--endpoints", s.cluster.Endpoints()[0], "--", "sh", "-c", reader)
+	console.enter(t, "", "only if it exits with 0")
+	console.enter(t, "line\n", "command got line")
+	require.Regexp(t, "^503 ", p.note("b"))
+	console.enter(t, ctrlC, "exit 8")
+
+	heal := s.stallStore()
+	export := database("export", "tenants/k", filepath.Join(t.TempDir(), "k.db"))
+	export.enter(t, "", "exporting: 1 s")
+	heal()
+	export.enter(t, "", "exit 0")
+}
+
 func TestExecStoresAllChangesOrNone(t *testing.T) {
 	s := newNotesService(t)
 	p := s.startProxy()
@@ -109,10 +138,7 @@ func TestExecKeepsTheFileThatItCannotStore(t *testing.T) {
 			return e.exit(s.t, "0")
 		},
 		"upload interrupted": func(s *notesService, e *editor) outcome {
-			dir := filepath.Join(s.store, "tenants")
-			require.NoError(s.t, os.Rename(dir, dir+".away"))
-			require.NoError(s.t, os.Symlink(dir, dir)) // an error that is retried
-			defer func() { require.NoError(s.t, errors.Join(os.Remove(dir), os.Rename(dir+".away", dir))) }()
+			defer s.stallStore()()
 			polltest.Eventually(s.t, waitTimeout, "the upload ends", func() bool {
 				_ = e.cmd.Process.Signal(syscall.SIGTERM) // at the first, the command exits with 0
 				return strings.Contains(e.stderr.String(), "ended by a signal")
@@ -205,6 +231,8 @@ func TestListAndExecKnowOnlyTheTenantsThatExist(t *testing.T) {
 	require.Equal(t, exitOK, result.code)
 	require.Equal(t, 3, strings.Count(result.stdout, `{"key":"tenants/`))
 	require.Contains(t, result.stderr, "may include erased tenants")
+
+	require.Contains(t, s.succeed("database", "list", "tenants", "--sqlite", s.withCopyOfStore().store).stderr, "is a copy")
 
 	// A job on all tenants must not succeed on some.
 	dirs, _ := filepath.Glob(filepath.Join(s.store, "tenants", "t-k-*"))

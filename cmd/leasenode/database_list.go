@@ -62,6 +62,9 @@ func (a *app) readFloors(ctx context.Context, store *proxy.Store) (floors proxy.
 	if err != nil {
 		a.notice("warning: the list may include erased tenants, because the cluster cannot say which those are: %v", err)
 	}
+	if floors.CopyOf != "" {
+		a.notice("warning: this store is a copy, and may be outdated; the service uses %s", floors.CopyOf)
+	}
 	return floors
 }
 
@@ -86,7 +89,7 @@ func (a *app) listVersions(ctx context.Context, store *proxy.Store, floors proxy
 	if len(versions) == 0 && err != nil {
 		return err
 	}
-	rows := [][]string{{"VERSION", "WRITTEN", "NOTE"}}
+	rows := [][]string{{"VERSION", "WRITTEN"}}
 	for _, v := range versions {
 		row := []string{v.Version.String(), v.Time.Format("2006-01-02T15:04:05.000Z")}
 		if v.Stray {

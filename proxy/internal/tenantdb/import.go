@@ -1,6 +1,7 @@
 package tenantdb
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -101,8 +102,18 @@ func (t tenant) putOnlyFile(ctx context.Context, held *holder.Lease, f catalog.F
 		func() error { return held.Renew(ctx) },
 	} {
 		if err := step(); err != nil {
-			return fmt.Errorf("%v: %w", err, lease.ErrOutcomeUnknown)
+			return unknownOutcomeError{cmp.Or(context.Cause(ctx), err)}
 		}
 	}
 	return nil
 }
+
+// unknownOutcomeError is [lease.ErrOutcomeUnknown] for an upload.
+type unknownOutcomeError struct{ cause error }
+
+func (e unknownOutcomeError) Error() string {
+	return fmt.Sprintf(`%v; the tenant may or may not have the new data: see its versions in "leasenode database list"`,
+		e.cause)
+}
+
+func (unknownOutcomeError) Unwrap() error { return lease.ErrOutcomeUnknown }

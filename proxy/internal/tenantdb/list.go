@@ -19,7 +19,11 @@ import (
 // This file implements "leasenode database list".
 
 // Floors has the highest erased epoch of each forgotten tenant. The zero value has none.
-type Floors struct{ byKey map[string]catalog.Epoch }
+type Floors struct {
+	byKey map[string]catalog.Epoch
+	// CopyOf is the location to which the cluster is bound, if the store is not there.
+	CopyOf string
+}
 
 // ReadFloors returns what the cluster has declared erased, of which the store may still have objects. The store can be
 // a copy of the one that the cluster is bound to. For any other, the error is [ErrWrongStore].
@@ -32,6 +36,9 @@ func (s *Store) ReadFloors(ctx context.Context, cluster Cluster) (Floors, error)
 		return Floors{}, ErrWrongStore
 	}
 	floors := Floors{byKey: map[string]catalog.Epoch{}}
+	if p.record.Location != p.location {
+		floors.CopyOf = p.record.Location
+	}
 	return floors, s.listRecords(ctx, cluster, func(r lease.Result) {
 		if r.Record.ForgottenAtEpoch > 0 {
 			floors.byKey[r.Record.Key] = p.manifest.epoch(r.Record.ForgottenAtEpoch)
