@@ -389,6 +389,22 @@ func TestMissingLocalFileRestartsTheDatabase(t *testing.T) {
 	require.Len(t, r.start(acme).notes(), 33)
 }
 
+func TestUnreadableLocalFileRestartsTheDatabase(t *testing.T) {
+	r := newService(t).replica()
+	o := r.start(acme).write("a")
+	stored := r.objects.up.Load()
+	release := r.objects.hold(t)
+	o.commit("b")
+	barrier := o.Barrier()
+	r.await("the upload has begun", func() bool { return r.objects.up.Load() > stored })
+	files, _ := filepath.Glob(filepath.Join(string(o.copy.Dir), pages+"*"))
+	require.NoError(t, os.Truncate(files[len(files)-1], 10))
+	release()
+	require.ErrorIs(t, barrier.Wait(t.Context()), ErrNotStored)
+	require.Error(t, o.Context().Err())
+	require.Equal(t, "a", r.start(acme).notes())
+}
+
 func TestPathOfANeighborCannotBeGuessed(t *testing.T) {
 	r := newService(t).replica()
 	require.Regexp(t, `/[A-Z2-7]{16}/db.sqlite$`, r.start(acme).Path())

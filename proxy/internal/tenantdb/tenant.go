@@ -217,10 +217,23 @@ func (t tenant) putMarker(ctx context.Context, m catalog.Marker) error {
 
 // putFile stores content as the file f.
 func (t tenant) putFile(ctx context.Context, f catalog.File, content *os.File) error {
-	if err := t.store.objects.Put(ctx, t.fileName(f), io.NewSectionReader(content, 0, f.Size)); err != nil {
+	if err := t.store.objects.Put(ctx, t.fileName(f), io.NewSectionReader(localFile{content}, 0, f.Size)); err != nil {
 		return err
 	}
 	return t.store.confirmManifest(ctx)
+}
+
+var errLocalRead = errors.New("cannot read a local file")
+
+// localFile keeps a failure of the local disk from passing for one of the store, and a short file for a whole one.
+type localFile struct{ *os.File }
+
+func (f localFile) ReadAt(p []byte, offset int64) (int, error) {
+	n, err := f.File.ReadAt(p, offset)
+	if err != nil {
+		err = objects.Permanent(fmt.Errorf("%w: %v", errLocalRead, err))
+	}
+	return n, err
 }
 
 // minGarbageMarkers is how many unneeded markers must pile up before a delete request is sent for markers alone. Each

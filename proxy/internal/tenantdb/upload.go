@@ -2,6 +2,7 @@ package tenantdb
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -223,6 +224,9 @@ func (d *Database) retry(put func(context.Context) error) error {
 	}
 	ctx := objects.WithRetryObserver(d.usable, report)
 	for err := put(ctx); err != nil; err = put(ctx) {
+		if errors.Is(err, errLocalRead) {
+			return err
+		}
 		report(err)
 		if !sleep(ctx, rejectedDelay) {
 			return err
