@@ -89,17 +89,26 @@ func HashedKey(tenant string) string {
 	return service + "/" + keys.Hash(key)
 }
 
-// LeaseKey returns the key of the lease of the tenant SERVICE/KEY, and any other key unchanged.
+// LeaseKey returns the key of the lease of the tenant SERVICE/KEY, and any other key unchanged. If the cluster has no
+// naming of the service, or the caller may not read it, the key that has a record decides.
 func LeaseKey(ctx context.Context, cluster lease.Store, key string) (string, error) {
 	service, _, isTenant := strings.Cut(key, "/")
 	if !isTenant {
 		return key, nil
 	}
-	current, err := cluster.Get(ctx, lease.GetRequest{Key: namingKey(service)})
-	if naming(current.Record.Owner) == hashedNames {
-		return HashedKey(key), err
+	var records []lease.Record
+	for _, k := range []string{namingKey(service), key, HashedKey(key)} {
+		current, err := cluster.Get(ctx, lease.GetRequest{Key: k})
+		if code := lease.CodeOf(err); err != nil && code != lease.CodeForbidden && code != lease.CodeInvalid {
+			return "", err
+		}
+		records = append(records, current.Record)
 	}
-	return key, err
+	recorded, plain, hashed := naming(records[0].Owner), records[1], records[2]
+	if recorded == hashedNames || (plain.Epoch == 0 && hashed.Epoch > 0) {
+		return HashedKey(key), nil
+	}
+	return key, nil
 }
 
 // ImportKey returns the key of the lease under which to import the tenant SERVICE/KEY. If the service has never run,

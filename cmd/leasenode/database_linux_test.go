@@ -369,6 +369,9 @@ func TestDatabaseOfAHashedKeyIsFoundByTheOriginal(t *testing.T) {
 	s.succeed("database", "adopt", "tenants", "--sqlite", s.store, "--yes")
 	s.succeed("database", "import", "tenants/k", file, "--sqlite", s.store)
 	require.Equal(t, "200 a", s.startProxy("--key", "Cookie: sid={key}").awaitNotes())
+
+	s.succeed("acquire", "unnamed/"+name, "--owner", "o", "--ttl", "1s") // a service whose naming is not recorded
+	require.Contains(t, s.succeed("forget", "unnamed/k", "--evict").stdout, "forgot unnamed/"+name)
 }
 
 // Commands that are given the key k would find such a tenant.

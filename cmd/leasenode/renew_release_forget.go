@@ -177,8 +177,9 @@ be undone. It does not remove the key or release the lease.
 knows them can run this command, but only the owner should.
 
 An operator uses --evict instead. The command then evicts the owner, if there is one, and
-forgets under a lease of its own. "leasenode proxy --sqlite" deletes the database of a
-forgotten key, with its history.`,
+forgets under a lease of its own. It waits for a "leasenode database" command instead of
+evicting it. "leasenode proxy --sqlite" deletes the database of a forgotten key, with its
+history.`,
 		Example: `  leasenode forget orders/7 --owner worker-1 --epoch 1
   leasenode forget notes/acme --evict`,
 		Args: oneKey,
@@ -209,7 +210,7 @@ func (a *app) evictAndForget(ctx context.Context, c clusterClient, key string) e
 	reading, cancel := a.withTimeout(ctx)
 	defer cancel()
 	key, err := proxy.LeaseKey(reading, c, key)
-	if errors.Is(err, lease.ErrUnavailable) { // after any other error, the caller has no access to such a service
+	if err != nil {
 		return err
 	}
 	current, err := c.Get(reading, lease.GetRequest{Key: key})
@@ -217,7 +218,7 @@ func (a *app) evictAndForget(ctx context.Context, c clusterClient, key string) e
 		return err
 	}
 	if current.Record.Epoch == 0 {
-		return fmt.Errorf("%q is not in the cluster: check its spelling, which is percent-encoded for a tenant; "+
+		return fmt.Errorf("%q is not in the cluster: check its spelling, which is percent-encoded or hashed for a tenant; "+
 			"if it was retired, first run %s",
 			key, a.suggestFor("acquire", key, "--owner", "operator", "--ttl", "1s"))
 	}
