@@ -77,9 +77,10 @@ func (a *app) listTenants(ctx context.Context, store *proxy.Store, floors proxy.
 	absent, err := store.List(ctx, floors, func(t proxy.Summary) error {
 		return a.show(t, func(w io.Writer) { fmt.Fprintf(w, row, t.Key, t.Bytes, t.LastWrite.Format(time.RFC3339)) })
 	})
-	if err == nil && absent > 0 {
-		return fmt.Errorf("the list is incomplete, because the store has lost all objects of %d of its tenants; "+
-			"copy them back from a backup, or import or erase those tenants", absent)
+	if err == nil && len(absent) > 0 {
+		return fmt.Errorf("the list is incomplete, because the store has lost all objects of %d of its tenants, "+
+			"such as the one whose key has the SHA-256 in %s; copy them back from a backup, or import or erase them",
+			len(absent), absent[0])
 	}
 	return err
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"slices"
 	"time"
 
@@ -61,18 +62,18 @@ type Summary struct {
 	LastWrite time.Time `json:"last_write"`
 }
 
-// List visits each tenant that has a database, until visit fails. It sends one request per 1,000 objects. absent is how
-// many more tenants the index has than the store.
-func (s *Store) List(ctx context.Context, floors Floors, visit func(Summary) error) (absent int, err error) {
+// List visits each tenant that has a database, until visit fails. It sends one request per 1,000 objects. absent has the
+// index entries of the tenants that have no objects.
+func (s *Store) List(ctx context.Context, floors Floors, visit func(Summary) error) (absent []string, err error) {
 	ctx, stop := context.WithCancelCause(objects.WithRetryLimit(ctx, DefaultTimeout))
 	defer stop(nil)
-	indexed, err := s.countIndexed(ctx)
-	if err != nil {
-		return 0, err
+	seed := maphash.MakeSeed()
+	unseen := map[uint64]bool{} // hashes, which take a tenth of the memory of the names
+	if err := s.listIndex(ctx, func(name string) { unseen[maphash.String(seed, name)] = true }); err != nil {
+		return nil, err
 	}
-	found := 0
 	err = s.listTenants(ctx, floors, func(t tenant, l listing) {
-		found++
+		delete(unseen, maphash.String(seed, t.indexName()))
 		if l.Head().IsZero() || ctx.Err() != nil {
 			return
 		}
@@ -86,20 +87,23 @@ func (s *Store) List(ctx context.Context, floors Floors, visit func(Summary) err
 			stop(err)
 		}
 	})
-	if err := cmp.Or(context.Cause(ctx), err); err != nil || indexed <= found {
-		return 0, err
+	if err := cmp.Or(context.Cause(ctx), err); err != nil || len(unseen) == 0 {
+		return nil, err
 	}
-	remaining, err := s.countIndexed(ctx) // a tenant may have been erased meanwhile
-	return max(0, min(indexed, remaining)-found), err
-}
-
-func (s *Store) countIndexed(ctx context.Context) (count int, err error) {
-	err = s.objects.List(ctx, indexDir, func(o objects.Object) {
-		if objects.FinalName(o.Name) == o.Name {
-			count++
+	err = s.listIndex(ctx, func(name string) { // again, because a tenant may have been erased meanwhile
+		if unseen[maphash.String(seed, name)] {
+			absent = append(absent, name)
 		}
 	})
-	return count, err
+	return absent, err
+}
+
+func (s *Store) listIndex(ctx context.Context, visit func(name string)) error {
+	return s.objects.List(ctx, indexDir, func(o objects.Object) {
+		if objects.FinalName(o.Name) == o.Name {
+			visit(o.Name)
+		}
+	})
 }
 
 // CheckTenant returns [ErrNoData] unless the store has objects of a tenant, or should have.

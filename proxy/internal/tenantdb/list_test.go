@@ -65,9 +65,12 @@ func TestListRevealsMissingObjects(t *testing.T) {
 	require.NoError(t, os.RemoveAll(filepath.Join(r.dir, absent.tenant.dir)))
 	require.NoError(t, os.Remove(filepath.Join(r.dir, incomplete.tenant.fileName(incomplete.chain[1]))))
 
-	count, err := r.config.Store.List(t.Context(), Floors{}, func(Summary) error { return nil })
+	unindexed := r.start("notes/new").write("a") // must not make up for the absent one
+	require.NoError(t, os.Remove(filepath.Join(r.dir, unindexed.tenant.indexName())))
+
+	entries, err := r.config.Store.List(t.Context(), Floors{}, func(Summary) error { return nil })
 	require.NoError(t, err)
-	require.Equal(t, 1, count)
+	require.Equal(t, []string{absent.tenant.indexName()}, entries)
 	versions, err := r.config.Store.Versions(t.Context(), Floors{}, acme)
 	require.ErrorIs(t, err, ErrCorrupt)
 	require.Len(t, versions, 1)
