@@ -24,6 +24,9 @@ type (
 	Summary = tenantdb.Summary
 )
 
+// ErrNoData means that the store does not have a tenant.
+var ErrNoData = tenantdb.ErrNoData
+
 // ServiceOf returns the service in a key of the form SERVICE/KEY, or a [*lease.InvalidError].
 func ServiceOf(key string) (string, error) { return tenantdb.ServiceOf(key) }
 
@@ -56,7 +59,8 @@ func Versions(ctx context.Context, store *Store, floors Floors, key string) ([]t
 	})
 }
 
-// StoredKey returns the key of the lease of a tenant that the store has, and whose key may be hashed.
+// StoredKey returns the key of the lease of a tenant that the store has, and whose key may be hashed. With
+// [ErrNoData], it returns key.
 func StoredKey(ctx context.Context, store *Store, key string) (string, error) {
 	return underEitherName(key, func(key string) (string, error) { return key, store.CheckTenant(ctx, key) })
 }
@@ -64,15 +68,15 @@ func StoredKey(ctx context.Context, store *Store, key string) (string, error) {
 // underEitherName tries a key and its hash, because the cluster, which knows the right one, may be down. Only a service
 // that hashes keys has a tenant that is named like a hash.
 func underEitherName[T any](key string, read func(key string) (T, error)) (T, error) {
-	result, plainErr := read(key)
-	if !errors.Is(plainErr, tenantdb.ErrNoData) {
-		return result, plainErr
+	plain, plainErr := read(key)
+	if !errors.Is(plainErr, ErrNoData) {
+		return plain, plainErr
 	}
-	result, err := read(HashedKey(key))
-	if errors.Is(err, tenantdb.ErrNoData) {
-		return result, plainErr
+	hashed, err := read(HashedKey(key))
+	if errors.Is(err, ErrNoData) {
+		return plain, plainErr
 	}
-	return result, err
+	return hashed, err
 }
 
 // NewSnapshot copies the SQLite file at path. The caller must close the snapshot.

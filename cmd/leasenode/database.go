@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"sync"
@@ -150,7 +151,8 @@ func (a *app) databaseImportCommand() *cobra.Command {
 tenant first: the replaced database becomes an earlier version, but may not be retained.
 
 The command checks FILE, evicts the tenant's owner if it has one, and holds the key during
-the upload. Requests in progress are cut, and new ones wait. It is safe to retry.`,
+the upload. Requests in progress are cut, and new ones wait. If another command has the
+key, this one waits for it, up to about --timeout. It is safe to retry.`,
 		Example: `  leasenode database import notes/acme acme.db --sqlite s3://bucket/notes`,
 	}
 	skipCheck := cmd.Flags().Bool("skip-check", false,
@@ -190,8 +192,8 @@ func (a *app) importDatabase(ctx context.Context, t transfer, snapshot *proxy.Sn
 		}
 		// A new cluster does not know whether the service hashes its keys, but the store may have the tenant.
 		key, err := proxy.StoredKey(ctx, t.store, t.key)
-		if err != nil {
-			key = t.key
+		if err != nil && !errors.Is(err, proxy.ErrNoData) {
+			return err
 		}
 		naming, cancel := a.withTimeout(ctx)
 		defer cancel()
@@ -212,6 +214,7 @@ func (a *app) showProgress(ctx context.Context, activity string) (_ context.Cont
 	if !a.onTerminal() {
 		return ctx, func() {}
 	}
+	output := a.diagnosticOutput()
 	var transferred atomic.Int64
 	var printing sync.WaitGroup
 	running, stop := context.WithCancel(ctx)
@@ -224,10 +227,10 @@ func (a *app) showProgress(ctx context.Context, activity string) (_ context.Cont
 				if megabytes := transferred.Load() / 1e6; megabytes > 0 {
 					line += fmt.Sprintf(", %d MB transferred", megabytes)
 				}
-				fmt.Fprint(a.stderr, clearLine+line)
+				fmt.Fprint(output, clearLine+line)
 			case <-running.Done():
 				if seconds > 1 {
-					fmt.Fprint(a.stderr, clearLine)
+					fmt.Fprint(output, clearLine)
 				}
 				return
 			}

@@ -78,11 +78,15 @@ func (a *app) show(v any, table func(w io.Writer)) error {
 
 // notice prints a line to standard error.
 func (a *app) notice(format string, args ...any) {
-	w := a.stderr
+	fmt.Fprint(a.diagnosticOutput(), quote.Escape(fmt.Sprintf(format, args...))+"\n")
+}
+
+// diagnosticOutput returns standard error, or its queue after [app.queueDiagnostics].
+func (a *app) diagnosticOutput() io.Writer {
 	if a.diagnostics != nil {
-		w = a.diagnostics
+		return a.diagnostics
 	}
-	fmt.Fprint(w, quote.Escape(fmt.Sprintf(format, args...))+"\n")
+	return a.stderr
 }
 
 // writeColumns writes rows of cells as aligned columns. It ignores write errors, because w is the buffer of show.

@@ -193,7 +193,8 @@ func (d *deployment) checkVisitors(r *recipeReplica) {
 	visit(0, warmUp)
 	files, bytes := r.openFiles(), r.diskBytes(d.t)
 	visit(warmUp, visitorCount)
-	assert.ElementsMatch(d.t, files, r.openFiles())
+	polltest.Until(clustertest.Timeout, func() bool { return len(r.openFiles()) <= len(files) }) // the proxy reads its store
+	assert.Subset(d.t, files, r.openFiles())
 	assert.Equal(d.t, bytes, r.diskBytes(d.t))
 	d.t.Logf("before %d tenants: %d open files, %d bytes; afterward: %d, %d",
 		visitorCount, len(files), bytes, len(r.openFiles()), r.diskBytes(d.t))
