@@ -169,23 +169,26 @@ func TestRestoreDecidesTheFateOfALateUpload(t *testing.T) {
 		"get data":    {"a"},
 		"put markers": {"a"},
 	} {
-		t.Run(step, func(t *testing.T) {
-			simulateNotes(t, func(s *notesService) {
-				former := s.start()
-				former.write("a")
-				next := s.start()
-				uploads := former.objects.hold("put data/" + acme)
-				write := former.beginWrite(plain, "late")
-				former.store.Partition()
-				require.False(s, (<-write).succeeded)
+		for _, callback := range []string{"", "/hook"} { // a start callback delays the marker
+			t.Run(step+callback, func(t *testing.T) {
+				simulateNotes(t, func(s *notesService) {
+					s.config.Callback = callback
+					former := s.start()
+					former.write("a")
+					next := s.start()
+					uploads := former.objects.hold("put data/" + acme)
+					write := former.beginWrite(plain, "late")
+					former.store.Partition()
+					require.False(s, (<-write).succeeded)
 
-				heal := next.objects.inject(step, uploads.landFirst)
-				require.Equal(s, want, next.read(acme))
-				next.loseHost()
-				require.Equal(s, want, s.start().read(acme))
-				require.Positive(s, heal())
+					heal := next.objects.inject(step, uploads.landFirst)
+					require.Equal(s, want, next.read(acme))
+					next.loseHost()
+					require.Equal(s, want, s.start().read(acme))
+					require.Positive(s, heal())
+				})
 			})
-		})
+		}
 	}
 }
 

@@ -28,7 +28,18 @@ func databases() []Mutant {
 			Edits: []Edit{{
 				File: "proxy/internal/tenantdb/upload.go",
 				Old:  "if marked {",
-				New:  "if marked || len(d.chain) > 0 {",
+				New:  "if marked || !marker.Version.IsZero() {",
+			}},
+			Package: pkg,
+			Test:    "TestRestoreDecidesTheFateOfALateUpload",
+		},
+		{
+			Name: "database-accepted-without-a-marker",
+			Rule: "an owner that waits for a start callback marks that version afterward",
+			Edits: []Edit{{
+				File: tenantdb + "/open.go",
+				Old:  "if d.objects.IsEmpty() {",
+				New:  "if true {",
 			}},
 			Package: pkg,
 			Test:    "TestRestoreDecidesTheFateOfALateUpload",
