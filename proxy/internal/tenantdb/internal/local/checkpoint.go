@@ -27,6 +27,7 @@ const (
 func (c *Copy) Checkpoint(ctx context.Context) (complete bool, err error) {
 	began := c.captured
 	complete, err = c.catchUp(ctx)
+	complete = complete && !c.isWALInUse()
 	overgrown := c.captured.walBytes() > c.maxWALBytes
 	heldBackByReader := c.checkpointedFrames() < began.WALFrames()
 	if err != nil || complete || !overgrown || heldBackByReader {
@@ -39,6 +40,16 @@ func (c *Copy) Checkpoint(ctx context.Context) (complete bool, err error) {
 		return false, unlessBusy(err)
 	}
 	return c.catchUp(ctx)
+}
+
+// isWALInUse reports whether a transaction has begun before the WAL was checkpointed, and so keeps it from restarting.
+func (c *Copy) isWALInUse() bool {
+	for lock := range int64(walReadLocks) {
+		if isLocked(c.index, databaseLockOffset+1+lock) {
+			return true
+		}
+	}
+	return false
 }
 
 // catchUp replaces the reader until it needs nothing in the WAL.

@@ -9,6 +9,17 @@ import (
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
+// All frames can be checkpointed, but the transaction's commit is appended to them. If that passed for complete, a WAL
+// would grow for as long as transactions follow each other.
+func TestCheckpointIsIncompleteDuringATransaction(t *testing.T) {
+	r := newRecording(t)
+	r.exec("INSERT INTO t VALUES (randomblob(100000)); BEGIN IMMEDIATE")
+	require.False(t, r.checkpoint())
+	r.exec("INSERT INTO t VALUES ('a'); COMMIT")
+	require.True(t, r.checkpoint())
+	r.compare()
+}
+
 // The checkpoint waits for an old reader. When that ends, the copy's next reader takes over its lock.
 func TestAssistCheckpointDoesNotStarveIt(t *testing.T) {
 	r := newRecording(t)

@@ -29,6 +29,7 @@ const (
 	readMarksEnd            = 120 // the read marks say how many frames each group of readers uses
 	checkpointLockOffset    = 121
 	databaseLockOffset      = 123 // read lock 0, for readers of only the database; a checkpoint must exclude them
+	walReadLocks            = 4   // they follow that one
 	backfillAttemptedOffset = 128 // how many frames a checkpoint has tried to copy to the database
 	// The index consists of blocks. The second half of each is a hash table, by which SQLite finds a page's frames.
 	blockBytes     = 32 << 10
