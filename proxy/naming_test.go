@@ -10,6 +10,7 @@ import (
 
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
+	"github.com/leasenode/leasenode/proxy"
 )
 
 // secretName is the output of: echo sha256-$(printf %s 'top/secret' | sha256sum | cut -c-32)
@@ -156,5 +157,18 @@ func TestNamingIsDecidedOnceOnASlowCluster(t *testing.T) {
 		time.Sleep(15 * time.Second)
 		require.ErrorContains(s, slow.stop(), "rename")
 		require.True(s, first.ready())
+	})
+}
+
+// An access policy can allow "leasenode forget" for the tenants, but nothing under replicas/.
+func TestLeaseKeyIsFoundWithoutAccessToTheNaming(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.config.Keys = []string{"Session: {key}"}
+		require.Equal(s, "200 r1", s.start().getWith("/", "Session", "top/secret"))
+		cluster := leasetest.NewFaulty(s.memory)
+		cluster.FailNext(leasetest.Get, leasetest.Fault{Err: &lease.ForbiddenError{}}) // the naming is read first
+		key, err := proxy.LeaseKey(s.Context(), cluster, "tenants/top%2Fsecret")
+		require.NoError(s, err)
+		require.Equal(s, "tenants/"+secretName, key)
 	})
 }

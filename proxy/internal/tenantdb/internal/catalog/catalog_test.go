@@ -255,6 +255,16 @@ func TestHistoryKeepsTheVersionBeforeAnEpoch(t *testing.T) {
 	require.Less(t, len(w.History()), 400, "the history is thinned")
 }
 
+// Each epoch is an import, and six copies of the database are too many.
+func TestHistoryKeepsTwoOriginsIfAllDoNotFit(t *testing.T) {
+	var c catalog.Catalog
+	for n := uint64(1); n <= 6; n++ {
+		c.Markers = append(c.Markers, catalog.Marker{Epoch: epoch(n), Version: c.Head()})
+		c.Files = append(c.Files, catalog.File{Version: first(n).Version, Size: databaseBytes})
+	}
+	require.ElementsMatch(t, c.Files[:3], c.Garbage(time.Time{}, time.Hour).Files)
+}
+
 // Every file but the snapshot is older than the retention here, so only the spare remains of the earlier chain.
 func TestSpareRestoresTheHeadWithoutItsSnapshot(t *testing.T) {
 	w := &writer{retention: time.Hour, now: time.Unix(1e9, 0)}
