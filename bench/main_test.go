@@ -48,6 +48,14 @@ func TestInvalidArguments(t *testing.T) {
 	}
 }
 
+func TestTenantsSuiteRejectsAMissingProgramAtOnce(t *testing.T) {
+	t.Setenv("PATH", t.TempDir())
+	var stderr bytes.Buffer
+	if code := start([]string{"tenants"}, io.Discard, &stderr); code != 2 || !strings.Contains(stderr.String(), "needs node") {
+		t.Errorf("exit code %d, stderr %q, want 2 and the program's name", code, &stderr)
+	}
+}
+
 // fakeSuite reports one target with a fixed verdict.
 type fakeSuite report.Verdict
 

@@ -16,6 +16,7 @@ import (
 	"context"
 	"flag"
 	"fmt"
+	"os/exec"
 	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/report"
@@ -89,8 +90,23 @@ func (s *Suite) Flags(flags *flag.FlagSet) {
 	suite.SubsetFlag(flags, "only", &s.only)
 }
 
-// Validate implements [suite.Suite].
-func (s *Suite) Validate() error { return nil }
+// Validate implements [suite.Suite]. It looks for the programs, because a phase that fails discards the earlier ones.
+func (s *Suite) Validate() error {
+	programs := map[string][]string{
+		"takeover":   {"node"},
+		"mixed":      {"node", haproxy},
+		"leader":     {"node", haproxy},
+		"throughput": {nginx},
+	}
+	for _, phase := range s.only {
+		for _, program := range programs[phase] {
+			if _, err := exec.LookPath(program); err != nil {
+				return fmt.Errorf("phase %s needs %s: %w", phase, program, err)
+			}
+		}
+	}
+	return nil
+}
 
 // Run implements [suite.Suite].
 func (s *Suite) Run(ctx context.Context, o suite.Options) (*report.Report, error) {
