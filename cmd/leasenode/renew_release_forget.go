@@ -218,8 +218,8 @@ func (a *app) evictAndForget(ctx context.Context, c clusterClient, key string) e
 		return err
 	}
 	if current.Record.Epoch == 0 {
-		return fmt.Errorf("%q is not in the cluster: check its spelling, which is percent-encoded or hashed for a tenant; "+
-			"if it was retired, first run %s",
+		return fmt.Errorf(`%q is not in the cluster: check its spelling, and for a tenant use the key that `+
+			`"leasenode database list" shows, which may be a hash; if the key is right, first run %s`,
 			key, a.suggestFor("acquire", key, "--owner", "operator", "--ttl", "1s"))
 	}
 	return a.takeOver(ctx, c, current.Record.Key, func(l *holder.Lease) error {
