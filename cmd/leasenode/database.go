@@ -152,7 +152,7 @@ tenant first: the replaced database becomes an earlier version, but may not be r
 
 The command checks FILE, evicts the tenant's owner if it has one, and holds the key during
 the upload. Requests in progress are cut, and new ones wait. If another command has the
-key, this one waits for it, up to about --timeout. It is safe to retry.`,
+key, this one waits for it, up to --timeout plus the rest of its lease. It is safe to retry.`,
 		Example: `  leasenode database import notes/acme acme.db --sqlite s3://bucket/notes`,
 	}
 	skipCheck := cmd.Flags().Bool("skip-check", false,

@@ -26,7 +26,8 @@ the path of its database in LEASENODE_DATABASE, and LEASENODE_KEY and LEASENODE_
 the headers of a request. LEASENODE_KEY is empty if you give only the hash of a key.
 
 The tenant is taken from its owner, as for an import. Its requests wait, and then get 503.
-If another command has the tenant, this one waits for it, up to about --timeout.
+If another command has the tenant, this one waits for it, up to --timeout plus the rest of
+its lease.
 
 If COMMAND exits with 0, its changes are stored together. Otherwise none is. If the lease is
 lost or the upload fails, the database is kept in a file, which the error names.
