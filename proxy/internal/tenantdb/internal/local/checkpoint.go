@@ -39,7 +39,9 @@ func (c *Copy) Checkpoint(ctx context.Context) (complete bool, err error) {
 	if err := lockEagerly(writer); err != nil {
 		return false, unlessBusy(err)
 	}
-	return c.catchUp(ctx)
+	complete, err = c.catchUp(ctx)
+	_ = writer.Close() // it uses the WAL too
+	return complete && !c.isWALInUse(), err
 }
 
 // isWALInUse reports whether a transaction has begun before the WAL was checkpointed, and so keeps it from restarting.

@@ -20,6 +20,17 @@ func TestCheckpointIsIncompleteDuringATransaction(t *testing.T) {
 	r.compare()
 }
 
+// A transaction that has only read leaves the write lock free.
+func TestCheckpointOfAnOvergrownWALIsIncompleteDuringATransaction(t *testing.T) {
+	r := newRecording(t)
+	r.copy.maxWALBytes = 0
+	r.exec("INSERT INTO t VALUES (randomblob(100000)); BEGIN; SELECT count(*) FROM t")
+	require.False(t, r.checkpoint())
+	r.exec("INSERT INTO t VALUES ('a'); COMMIT")
+	require.True(t, r.checkpoint())
+	r.compare()
+}
+
 // The checkpoint waits for an old reader. When that ends, the copy's next reader takes over its lock.
 func TestAssistCheckpointDoesNotStarveIt(t *testing.T) {
 	r := newRecording(t)
