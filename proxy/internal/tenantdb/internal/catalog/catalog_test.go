@@ -265,6 +265,18 @@ func TestHistoryKeepsTwoOriginsIfAllDoNotFit(t *testing.T) {
 	require.ElementsMatch(t, c.Files[:3], c.Garbage(time.Time{}, time.Hour).Files)
 }
 
+func TestHistoryKeepsOneOriginIfTwoDoNotFit(t *testing.T) {
+	var c catalog.Catalog
+	for n := uint64(1); n <= 3; n++ {
+		c.Markers = append(c.Markers, catalog.Marker{Epoch: epoch(n), Version: c.Head()})
+		snapshot, changes := catalog.File{Version: first(n).Version, Size: 10 << 20}, after(first(n), n)
+		changes.Size = 6 << 20
+		c.Files = append(c.Files, snapshot, changes)
+	}
+	c.Files = c.Files[:5] // the last import has no changes yet
+	require.ElementsMatch(t, c.Files[:2], c.Garbage(time.Time{}, time.Hour).Files)
+}
+
 // Every file but the snapshot is older than the retention here, so only the spare remains of the earlier chain.
 func TestSpareRestoresTheHeadWithoutItsSnapshot(t *testing.T) {
 	w := &writer{retention: time.Hour, now: time.Unix(1e9, 0)}

@@ -45,7 +45,7 @@ func (c Catalog) retainedFiles(headChain []File, now time.Time, retention time.D
 	maxBytes := maxCopies*databaseBytes + negligibleBytes
 
 	t := thinning{now: now, retention: retention}
-	for _, t.origins = range []int{retainedOrigins, 2, 0} {
+	for _, t.origins = range []int{retainedOrigins, 2, 1, 0} {
 		for _, t.density = range []density{everyVersion, 1024, 256, 64, 16, 4} {
 			files = t.files(history)
 			if len(files) <= maxFiles && Bytes(files) <= maxBytes {
