@@ -73,7 +73,9 @@ func (s *Store) List(ctx context.Context, floors Floors, visit func(Summary) err
 		return nil, err
 	}
 	err = s.listTenants(ctx, floors, func(t tenant, l listing) {
-		delete(unseen, maphash.String(seed, t.indexName()))
+		if _, erased := floors.byKey[t.key]; erased || !l.IsEmpty() {
+			delete(unseen, maphash.String(seed, t.indexName()))
+		}
 		if l.Head().IsZero() || ctx.Err() != nil {
 			return
 		}

@@ -71,6 +71,13 @@ func TestListRevealsMissingObjects(t *testing.T) {
 	entries, err := r.config.Store.List(t.Context(), Floors{}, func(Summary) error { return nil })
 	require.NoError(t, err)
 	require.Equal(t, []string{absent.tenant.indexName()}, entries)
+
+	require.NoError(t, os.Mkdir(filepath.Join(r.dir, absent.tenant.dir), 0o700))
+	require.NoError(t, os.WriteFile(filepath.Join(r.dir, absent.tenant.dir, "copy.partial"), nil, 0o600))
+	entries, err = r.config.Store.List(t.Context(), Floors{}, func(Summary) error { return nil })
+	require.NoError(t, err)
+	require.Len(t, entries, 1, "a foreign file is not a database")
+
 	versions, err := r.config.Store.Versions(t.Context(), Floors{}, acme)
 	require.ErrorIs(t, err, ErrCorrupt)
 	require.Len(t, versions, 1)
