@@ -45,6 +45,7 @@ The terminal, signals and the exit code are passed on as by "leasenode lock".`,
 		if err := supervisor.CheckExecutable(command[0]); err != nil {
 			return a.commandExit(err)
 		}
+		a.queueDiagnostics(a.printDropped) // a stalled terminal must not keep the tenant
 		store, err := openStoreOf(ctx, *url, key)
 		if err != nil {
 			return err
@@ -101,12 +102,12 @@ func (a *app) editDatabase(ctx context.Context, store *proxy.Store, l *holder.Le
 	if a.onTerminal() {
 		command.Print("%s is unavailable until the command exits; its changes are stored only then, and only if it exits with 0",
 			l.Key())
+		a.flushDiagnostics() // ahead of the command's own output
 	}
 
-	// From here on, signals go to the command, and a stalled reader of standard error blocks nothing.
+	// From here on, signals go to the command.
 	ctx = context.WithoutCancel(ctx)
 	a.signals.Subscribe()
-	a.queueDiagnostics(a.printDropped)
 	err = edit.Run(ctx, func() error {
 		_, err := command.Run(l, &a.signals)
 		return err

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -12,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sys/unix"
 
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
@@ -75,6 +77,16 @@ func TestDatabaseCommandsUseTheTerminal(t *testing.T) {
 	export.enter(t, "", "exporting: 1 s")
 	heal()
 	export.enter(t, "", "exit 0")
+}
+
+func TestExecDoesNotWaitForAStoppedTerminal(t *testing.T) {
+	s := newNotesService(t)
+	require.Equal(t, "200 a", s.startProxy().note("a"))
+	_, tty := openTerminal(t)
+	require.NoError(t, unix.IoctlSetInt(int(tty.Fd()), unix.TCXONC, unix.TCOOFF)) // as by Ctrl-S
+	command := launchWith(t, func(cmd *exec.Cmd) { cmd.Stderr = tty },
+		"database", "exec", "tenants/k", "--sqlite", s.store, "--endpoints", s.cluster.Endpoints()[0], "--", "true")
+	require.Equal(t, exitOK, command.finish(t).code)
 }
 
 func TestExecStoresAllChangesOrNone(t *testing.T) {
