@@ -66,9 +66,13 @@ SLOW_PACKAGES = ./internal/test/integration ./cmd/leasenode ./proxy ./raftnet ./
 	./internal/test/crashtest ./internal/test/smoke ./internal/consensus/storage
 LONG_PACKAGES = ./internal/test/crashtest ./internal/test/mutants ./clients $(SLOW_PACKAGES)
 
-# These start many clusters, and take over half of the time. In "make test", internal/test/smoke stands in for them.
+# These start many clusters or services, and take over half of the time. In "make test", internal/test/smoke stands in for them.
 CLUSTER_PACKAGES = ./clients ./cmd/leasenode ./deploy/containertest ./holder/e2e ./internal/test/crashtest \
-	./internal/test/integration ./jepsen-like ./jepsen-like/internal/cluster ./jepsen-like/internal/sim
+	./internal/test/integration ./proxy
+
+# These test the test tools and the specification, not the product. "make test" omits them too.
+TOOL_PACKAGES = ./docs/spec ./internal/chaos/... ./jepsen-like/... \
+	$(addprefix ./internal/test/,bubble polltest proctest)
 
 # The race detector would only slow these packages down: they process files or histories, or test other
 # programs. The simulation takes six times as long with it, so only "make nightly" combines the two.
@@ -85,8 +89,8 @@ test test-race: TESTRUN_FLAGS = -defer $(TEST_BIN)/skipped-by-$@
 SHORT_TEST = $(GO_TEST) -short $(PARALLEL) -timeout 15m
 
 .PHONY: test
-test: PACKAGES = $(if $(STRICT),$(PLAIN_PACKAGES),$(call all-except,$(CLUSTER_PACKAGES)))
-test: test-binaries ## run the quick tests; needs only Go; PACKAGES=./... adds the cluster suites; ARGS="-run X"
+test: PACKAGES = $(if $(STRICT),$(PLAIN_PACKAGES),$(call all-except,$(CLUSTER_PACKAGES) $(TOOL_PACKAGES)))
+test: test-binaries ## run the quick tests; needs only Go; PACKAGES=./... adds the slower suites; ARGS="-run X"
 	@$(SHORT_TEST) $(ARGS) $(PACKAGES)
 
 # Omit debug information, and check pointers only in our code. Do not instrument bbolt, whose mutexes the
