@@ -34,6 +34,15 @@ var errOtherNaming = errors.New("--key would rename the tenants")
 
 func namingKey(service string) string { return ondemand.MemberPrefix + service + "/naming" }
 
+// namingOf returns the service of the lease SERVICE/NAME, and the naming that gives such names.
+func namingOf(key string) (service string, n naming) {
+	service, name, _ := strings.Cut(key, "/")
+	if keys.IsHash(name) {
+		return service, hashedNames
+	}
+	return service, plainNames
+}
+
 // propose returns the naming of a service, which becomes n if it has none.
 func (n naming) propose(ctx context.Context, cluster lease.Store, service string) (naming, error) {
 	key := namingKey(service)
@@ -105,7 +114,8 @@ func LeaseKey(ctx context.Context, cluster lease.Store, key string) (string, err
 		records = append(records, current.Record)
 	}
 	recorded, plain, hashed := naming(records[0].Owner), records[1], records[2]
-	if recorded == hashedNames || (plain.Epoch == 0 && hashed.Epoch > 0) {
+	onlyHashExists := plain.Epoch == 0 && hashed.Epoch > 0
+	if recorded == hashedNames || (recorded == "" && onlyHashExists) {
 		return HashedKey(key), nil
 	}
 	return key, nil
@@ -114,11 +124,7 @@ func LeaseKey(ctx context.Context, cluster lease.Store, key string) (string, err
 // ImportKey returns the key of the lease under which to import the tenant SERVICE/KEY. If the service has never run,
 // ImportKey records that its tenants are named like this one, so that a proxy that would not find it cannot start.
 func ImportKey(ctx context.Context, cluster lease.Store, tenant string) (string, error) {
-	service, key, _ := strings.Cut(tenant, "/")
-	given := plainNames
-	if keys.IsHash(key) {
-		given = hashedNames
-	}
+	service, given := namingOf(tenant)
 	recorded, err := given.propose(ctx, cluster, service)
 	switch {
 	case err != nil:
@@ -131,4 +137,20 @@ func ImportKey(ctx context.Context, cluster lease.Store, tenant string) (string,
 		}
 	}
 	return tenant, nil
+}
+
+// AdoptNaming records how the store's tenants are named, unless the cluster has a naming of their service. Without one,
+// a proxy or an erasure could take a tenant's other name, and miss its data.
+func AdoptNaming(ctx context.Context, cluster lease.Store, store *Store) error {
+	var first string
+	_, err := store.List(ctx, Floors{}, func(s Summary) error {
+		first = s.Key
+		return errors.New("one tenant is enough")
+	})
+	if first == "" {
+		return err
+	}
+	service, stored := namingOf(first)
+	_, err = stored.propose(ctx, cluster, service)
+	return err
 }

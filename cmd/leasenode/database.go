@@ -190,7 +190,7 @@ func (a *app) importDatabase(ctx context.Context, t transfer, snapshot *proxy.Sn
 		if err := a.bind(ctx, c, t.store); err != nil {
 			return err
 		}
-		// A new cluster does not know whether the service hashes its keys, but the store may have the tenant.
+		// The cluster may have retired its record of whether the service hashes its keys, but the store may have the tenant.
 		key, err := proxy.StoredKey(ctx, t.store, t.key)
 		if err != nil && !errors.Is(err, proxy.ErrNoData) {
 			return err

@@ -52,6 +52,9 @@ It deletes no data, and is safe to retry. If it is interrupted, no proxy starts 
 			if err != nil {
 				return err
 			}
+			if err := proxy.AdoptNaming(ctx, c, store); err != nil {
+				return fmt.Errorf("record how the tenants are named: %w; run the command again", err)
+			}
 			return a.show(adoption, func(w io.Writer) {
 				state := "now"
 				if adoption.AlreadyBound {

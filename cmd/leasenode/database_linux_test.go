@@ -367,6 +367,9 @@ func TestDatabaseOfAHashedKeyIsFoundByTheOriginal(t *testing.T) {
 	p.terminate(t)
 	s = s.withNewCluster()
 	s.succeed("database", "adopt", "tenants", "--sqlite", s.store, "--yes")
+	require.Contains(t, s.run("forget", "tenants/k", "--evict").stderr, "acquire tenants/"+name)
+	s.succeed("evict", "replicas/tenants/naming", "--epoch", "1", "--now")
+	s.succeed("retire", "replicas/tenants/naming") // as after a long time without a proxy
 	s.succeed("database", "import", "tenants/k", file, "--sqlite", s.store)
 	require.Equal(t, "200 a", s.startProxy("--key", "Cookie: sid={key}").awaitNotes())
 
