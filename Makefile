@@ -70,7 +70,7 @@ LONG_PACKAGES = ./internal/test/crashtest ./internal/test/mutants ./clients $(SL
 CLUSTER_PACKAGES = ./clients ./cmd/leasenode ./deploy/containertest ./holder/e2e ./internal/test/crashtest \
 	./internal/test/integration ./proxy
 
-# These test the test tools and the specification, not the product. "make test" omits them too.
+# These have the test tools and the specification. "make test" omits them too.
 TOOL_PACKAGES = ./docs/spec ./internal/chaos/... ./jepsen-like/... \
 	$(addprefix ./internal/test/,bubble polltest proctest)
 
