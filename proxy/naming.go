@@ -11,6 +11,7 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/proxy/internal/keys"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
 // naming says whether a service names its tenants by their keys, or by hashes of those; see [keys.Rules.Hashed].
@@ -139,11 +140,15 @@ func ImportKey(ctx context.Context, cluster lease.Store, tenant string) (string,
 	return tenant, nil
 }
 
-// AdoptNaming records how the store's tenants are named, unless the cluster has a naming of their service. Without one,
-// a proxy or an erasure could take a tenant's other name, and miss its data.
-func AdoptNaming(ctx context.Context, cluster lease.Store, store *Store) error {
+// AdoptNaming records how the store's tenants are named, and fails if the cluster has another naming. Otherwise a proxy
+// or an erasure could take a tenant's other name, and miss its data. The store must be bound to the cluster.
+func AdoptNaming(ctx context.Context, cluster tenantdb.Cluster, store *Store) error {
+	floors, err := store.ReadFloors(ctx, cluster)
+	if err != nil {
+		return err
+	}
 	var first string
-	_, err := store.List(ctx, Floors{}, func(s Summary) error {
+	_, err = store.List(ctx, floors, func(s Summary) error {
 		first = s.Key
 		return errors.New("one tenant is enough")
 	})
@@ -151,6 +156,10 @@ func AdoptNaming(ctx context.Context, cluster lease.Store, store *Store) error {
 		return err
 	}
 	service, stored := namingOf(first)
-	_, err = stored.propose(ctx, cluster, service)
-	return err
+	recorded, err := stored.propose(ctx, cluster, service)
+	if err != nil || recorded == stored {
+		return err
+	}
+	return fmt.Errorf(`they are %s in the store, and %s in the cluster; `+
+		`once the service has had no replicas for a minute, run "leasenode retire %s"`, stored, recorded, namingKey(service))
 }

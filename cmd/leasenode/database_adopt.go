@@ -53,7 +53,7 @@ It deletes no data, and is safe to retry. If it is interrupted, no proxy starts 
 				return err
 			}
 			if err := proxy.AdoptNaming(ctx, c, store); err != nil {
-				return fmt.Errorf("record how the tenants are named: %w; run the command again", err)
+				return fmt.Errorf("the store is bound, but run this command again to record whether its keys are hashed: %w", err)
 			}
 			return a.show(adoption, func(w io.Writer) {
 				state := "now"

@@ -375,6 +375,14 @@ func TestDatabaseOfAHashedKeyIsFoundByTheOriginal(t *testing.T) {
 
 	s.succeed("acquire", "unnamed/"+name, "--owner", "o", "--ttl", "1s") // a service whose naming is not recorded
 	require.Contains(t, s.succeed("forget", "unnamed/k", "--evict").stdout, "forgot unnamed/"+name)
+
+	s = s.withNewCluster()
+	s.succeed("acquire", "replicas/tenants/naming", "--owner", "plain", "--ttl", "1s")
+	conflict := s.run("database", "adopt", "tenants", "--sqlite", s.store, "--yes")
+	require.NotZero(t, conflict.code)
+	require.Contains(t, conflict.stderr, "hashed in the store, and plain in the cluster")
+	s.succeed("acquire", "tenants/"+name, "--owner", "o", "--ttl", "1s")
+	require.Contains(t, s.run("forget", "tenants/k", "--evict").stderr, "is not in the cluster", "the recorded naming decides")
 }
 
 // Commands that are given the key k would find such a tenant.
