@@ -41,7 +41,7 @@ type language struct {
 func languages() []language {
 	return []language{
 		{name: "Go", command: func(t *testing.T) *exec.Cmd {
-			return exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestGoDriver$")
+			return groupCommand(t, os.Args[0], "-test.run=^TestGoDriver$")
 		}},
 		{name: "TypeScript", command: func(t *testing.T) *exec.Cmd {
 			return nodeCommand(t, "typescript/test/driver.js")
