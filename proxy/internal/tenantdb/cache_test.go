@@ -124,14 +124,15 @@ func TestCacheThatIsDamagedIsDownloadedAgain(t *testing.T) {
 
 func TestCacheForgetsErasedTenants(t *testing.T) {
 	s := newService(t)
-	former := s.replica()
+	unavailable := func([]string) error { return objects.ErrUnavailable }
+	formerStore := &interruptedStore{delete: unavailable}
+	former := s.replica(formerStore.install)
 	former.start(acme).grow(largeBytes).stop()
 	require.NotEmpty(t, former.localFiles())
 
 	// Another replica is still prefetching when it learns of the erasure.
 	var next *replica
-	store := &interruptedStore{delete: func([]string) error { return objects.ErrUnavailable }}
-	former.config.Store.objects.Store = &interruptedStore{Store: former.objects, delete: store.delete}
+	store := &interruptedStore{delete: unavailable}
 	store.beforeGet = sync.OnceFunc(func() {
 		require.NoError(t, s.acquire(acme).Forget(t.Context()))
 		s.await("the floor is known", func() bool { return next.floor(acme).Lease > 0 })
