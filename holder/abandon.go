@@ -130,7 +130,7 @@ func (q *acquisition) resendRequest(ctx context.Context) (lease.Result, error) {
 // retryTransient repeats call until its result is final or ctx ends. Each attempt has a timeout of one TTL.
 func (h *Holder) retryTransient(ctx context.Context, call func(context.Context) error) error {
 	for n := 0; ; n++ {
-		bounded, cancel := context.WithTimeout(ctx, h.config.TTL)
+		bounded, cancel := context.WithTimeout(retry.For(ctx, retry.Recovery), h.config.TTL)
 		err := call(bounded)
 		cancel()
 		delay := lease.RetryAfter(err)

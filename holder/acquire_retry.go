@@ -19,21 +19,15 @@ import (
 // that gives up now must report an unknown outcome. If call 3 returns "held", that doubt is resolved: the calls share a
 // request ID, for which the store would have returned the grant.
 type retryState struct {
-	calledAt   time.Time // when the latest call began
-	failures   int       // in a row, for the backoff
-	throttled  bool      // the store has asked for a delay, and has processed no call since
-	unknownErr error     // of the latest call that may have been granted, until a response resolves that
+	calledAt   time.Time     // when the latest call began
+	failures   int           // in a row, for the backoff
+	purpose    retry.Purpose // of the next call
+	unknownErr error         // of the latest call that may have been granted, until a response resolves that
 }
 
 func (s *retryState) noteCall() { s.calledAt = time.Now() }
 
-// noteAdmitted records that the store has processed a call. If it was overloaded, other acquires may retry sooner.
-func (s *retryState) noteAdmitted(pacer *retry.Pacer) {
-	if s.throttled {
-		s.throttled = false
-		pacer.Admitted()
-	}
-}
+func (s *retryState) noteResult(err error) { s.purpose = retry.PurposeAfter(err) }
 
 func (s *retryState) noteUnknown(err error) { s.unknownErr = err }
 
@@ -136,14 +130,12 @@ func (q *acquisition) retryRolledBack(ctx context.Context, err error) error {
 	return nil
 }
 
-// retryThrottled waits for the delay that the store has asked for. In an overload, the pacer also spaces out the
-// retries of all acquires of this holder.
+// retryThrottled waits for the delay that the store has asked for.
 func (q *acquisition) retryThrottled(ctx context.Context, err error) error {
 	if errors.Is(err, lease.ErrOutcomeUnknown) {
 		q.retries.noteUnknown(err)
 	}
-	q.retries.throttled = true
-	if !q.holder.pacer.Wait(ctx, err) {
+	if !retry.Sleep(ctx, retry.Requested(err)) {
 		return q.retries.giveUp(ctx, err)
 	}
 	return nil

@@ -114,9 +114,7 @@ func (q *acquisition) attempt(ctx context.Context) (*Lease, error) {
 	}
 
 	g, err := q.callStore(ctx)
-	if err == nil || lease.CodeOf(err) == lease.CodeHeld {
-		q.retries.noteAdmitted(h.pacer) // the store is not overloaded, so other acquires may retry sooner
-	}
+	q.retries.noteResult(err)
 	if err != nil {
 		return nil, err
 	}
@@ -145,7 +143,7 @@ func (q *acquisition) callStore(ctx context.Context) (grant, error) {
 	}
 	callCtx, cancel := context.WithTimeout(ctx, h.config.TTL+q.req.Wait)
 	began := h.clock.Monotonic()
-	result, err := h.store.Acquire(callCtx, req)
+	result, err := h.store.Acquire(retry.For(callCtx, q.retries.purpose), req)
 	cancel()
 	observer.finished(err)
 	return grant{call: core.Acquire{Began: began, TTL: q.req.TTL}, result: result}, err

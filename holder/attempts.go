@@ -58,7 +58,7 @@ func (o *attemptObserver) count(err error) {
 	switch {
 	case !retry.Unserved(err):
 		o.holder.availability.Served()
-	case errors.Is(err, context.Canceled): // the caller has given up, which says nothing about the cluster
+	case errors.Is(err, context.Canceled), errors.Is(err, retry.ErrSkipped): // neither says anything about the cluster
 	default: // unserved
 		var addr string
 		if attempt, ok := errors.AsType[*retry.AttemptError](err); ok {

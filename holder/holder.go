@@ -35,7 +35,6 @@ type Holder struct {
 	storeOmitsSentAt atomic.Bool
 	// availability logs whether the store serves the calls of this holder.
 	availability retry.Availability
-	pacer        *retry.Pacer // spaces the retries of acquires while the store is overloaded
 	warnings     warnings
 	waiting      waitQueues // the callers that wait for each key
 
@@ -76,7 +75,6 @@ func New(store lease.Store, config Config) (*Holder, error) {
 		log:        logqueue.New(config.Logger),
 		changes:    startChangeQueue(config.OnChange),
 		wake:       make(chan struct{}, 1),
-		pacer:      retry.NewPacer(),
 		activities: newActivities(),
 		leftovers:  leftovers{lateGrants: map[*Lease]error{}},
 	}

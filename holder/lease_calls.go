@@ -113,7 +113,7 @@ func (l *Lease) Release(ctx context.Context) error {
 // periodic retries take over.
 func (l *Lease) releaseInBackground(cause error) {
 	l.holder.startCleanup(l.Key(), cause, l.holder.config.TTL, func(ctx context.Context) {
-		err := l.release(ctx)
+		err := l.release(retry.For(ctx, retry.Recovery))
 		l.holder.releaseEventually(l, err)
 	})
 }
@@ -124,6 +124,9 @@ func (l *Lease) release(ctx context.Context) error {
 	var timeout time.Duration
 	var turn chan struct{}
 	l.holder.step(func(c *core.Core) {
+		if _, fence := c.Remaining(&l.state); fence != nil { // an outage fences many leases together
+			ctx = retry.For(ctx, retry.Recovery)
+		}
 		timeout = c.GiveUp(&l.state)
 		turn = l.requests.enqueueLocked()
 	})

@@ -2,6 +2,7 @@ package holder
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -74,7 +75,7 @@ func (h *Holder) openSession(o *core.Opening) {
 
 // renewSession sends the request r, and reports its outcome to the core, the metrics and the log.
 func (h *Holder) renewSession(r *core.SessionRenewal) {
-	ctx, cancel := h.withRequestTimeout(h.lifetime)
+	ctx, cancel := h.withRequestTimeout(retry.For(h.lifetime, r.Purpose))
 	defer cancel()
 
 	req := r.Request
@@ -84,7 +85,7 @@ func (h *Holder) renewSession(r *core.SessionRenewal) {
 	req.OnAttempt = observer.onAttempt
 	result, err := h.store.RenewSession(ctx, req)
 	observer.finished(err)
-	h.observeRenewal(began)
+	h.observeRenewal(began, err)
 
 	// The core checks the response, and so can return an error even if the store has not.
 	h.step(func(c *core.Core) { err = c.SessionRenewed(r, result, err) })
@@ -101,7 +102,7 @@ func (h *Holder) renewSession(r *core.SessionRenewal) {
 
 // renewBatch renews standalone leases in one request, and logs at most one line for those that fail.
 func (h *Holder) renewBatch(batch []core.Renewal) {
-	outcomes := h.renew(h.lifetime, batch)
+	outcomes := h.renew(retry.For(h.lifetime, core.PurposeOf(batch)), batch)
 	var errs, failures []error
 	h.step(func(c *core.Core) { errs = c.BatchRenewed(batch, outcomes) })
 	for _, err := range errs {
@@ -122,6 +123,7 @@ func (h *Holder) countRenewal(err error) bool {
 	switch {
 	case err == nil:
 		h.calls.renewed.Add(1)
+	case errors.Is(err, retry.ErrSkipped):
 	case lease.CodeOf(err) != lease.CodeLost && h.lifetime.Err() == nil:
 		h.calls.failed.Add(1)
 		return true
@@ -130,7 +132,10 @@ func (h *Holder) countRenewal(err error) bool {
 }
 
 // observeRenewal records the latency of a request that has just returned.
-func (h *Holder) observeRenewal(began time.Duration) {
+func (h *Holder) observeRenewal(began time.Duration, err error) {
+	if errors.Is(err, retry.ErrSkipped) {
+		return
+	}
 	latency := h.clock.Monotonic() - began
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -169,7 +174,7 @@ func (h *Holder) renew(ctx context.Context, batch []core.Renewal) []lease.Outcom
 	began := h.clock.Monotonic()
 	outcomes := h.sendRenewals(ctx, reqs)
 	observer.finished(outcomes[0].Err)
-	h.observeRenewal(began)
+	h.observeRenewal(began, outcomes[0].Err)
 	return outcomes
 }
 

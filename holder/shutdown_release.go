@@ -33,7 +33,7 @@ func (h *Holder) releaseAll(ctx context.Context, leases []*Lease, timeout time.D
 func (h *Holder) releaseBatch(ctx context.Context, batch []*Lease) map[*Lease]error {
 	notReleased := map[*Lease]error{}
 	for n := 0; ; n++ {
-		outcomes := h.sendReleases(ctx, batch)
+		outcomes := h.sendReleases(retry.Again(ctx, n), batch)
 		var again []*Lease
 		for i, l := range batch {
 			err := outcomes[i].Err

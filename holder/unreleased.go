@@ -96,7 +96,7 @@ func (h *Holder) nextUnreleased() (batch []*Lease) {
 func (h *Holder) releaseAgain(ctx context.Context, batch []*Lease) (served bool) {
 	ctx, cancel := h.withRequestTimeout(ctx)
 	defer cancel()
-	outcomes := h.sendReleases(ctx, batch)
+	outcomes := h.sendReleases(retry.For(ctx, retry.Recovery), batch)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	served = true

@@ -6,6 +6,7 @@ import (
 	"errors"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -17,8 +18,8 @@ import (
 // ID is then used up, although the caller never saw the lease. If Acquire chose the ID, it starts
 // over with a new one. If the caller did, the error has the code [lease.CodeLost].
 //
-// With a Wait, the call queues for a held key. It sends long polls on separate connections, so that they do not delay
-// renewals. After a leader change, it rejoins the queue at a position based on the time it has waited.
+// With a Wait, the call queues for a held key. After a leader change, it rejoins the queue at a position based on the
+// time it has waited.
 //
 // A context deadline shortens the wait, so the outcome is known as long as the cluster responds. If ctx is canceled
 // instead, the error is [lease.ErrOutcomeUnknown]. A lease that is granted at that moment is released by the cluster,
@@ -63,6 +64,9 @@ func (c *Client) acquire(ctx context.Context, a acquireCall) (lease.Result, erro
 	var unknownErrOfOldID error
 	for {
 		result, err := mutate(ctx, c, r)
+		if err == nil {
+			c.conns.standing.Store(true)
+		}
 
 		// Each lost response stores a new error in r.unknownErr. One that was lost under an old ID does not count.
 		responseWasLost := !errors.Is(unknownErrOfOldID, r.unknownErr)
@@ -72,5 +76,6 @@ func (c *Client) acquire(ctx context.Context, a acquireCall) (lease.Result, erro
 		}
 		message.RequestId = rand.Text()
 		unknownErrOfOldID = r.unknownErr
+		ctx = retry.For(ctx, retry.Recovery)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"net"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -37,6 +38,7 @@ type backend struct {
 	addr   string
 	store  lease.Store
 	server *grpc.Server
+	peers  []*backend // the other members, if it lists them
 
 	mu     sync.Mutex
 	leader wire.Leader
@@ -78,12 +80,20 @@ func startInBubble(t *testing.T, n int, store lease.Store, options ...client.Opt
 		nodes = append(nodes, serveNode(t, listeners[addr], &backend{id: id, addr: addr, store: store}))
 		nodes[i].leader = nodes[0].leader
 	}
+	introduce(nodes)
 	c, err := client.Dial(addrs, append(options, client.WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 		return listeners[addr].DialContext(ctx)
 	}))...)
 	require.NoError(t, err, "dial")
 	t.Cleanup(func() { _ = c.Close() })
 	return nodes, c
+}
+
+// introduce makes each node list the others as members.
+func introduce(nodes []*backend) {
+	for i, b := range nodes {
+		b.set(func() { b.peers = slices.Concat(nodes[:i], nodes[i+1:]) })
+	}
 }
 
 // serveNode serves b on l until the test ends.
@@ -102,10 +112,10 @@ func startExampleCluster() (endpoints []string, stop func()) {
 	return []string{b.addr}, b.serve(l)
 }
 
-func (b *backend) serve(l net.Listener) (stop func()) {
+func (b *backend) serve(l net.Listener, options ...grpc.ServerOption) (stop func()) {
 	b.leader = wire.Leader{ID: b.id, APIAddr: b.addr}
-	b.server = grpc.NewServer(grpc.UnaryInterceptor(b.intercept), grpc.WaitForHandlers(true), grpc.MaxConcurrentStreams(maxStreams),
-		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}))
+	b.server = grpc.NewServer(append(options, grpc.UnaryInterceptor(b.intercept), grpc.WaitForHandlers(true), grpc.MaxConcurrentStreams(maxStreams),
+		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}))...)
 	leasepb.RegisterLeaseServiceServer(b.server, b)
 	leasepb.RegisterClusterServiceServer(b.server, b)
 	served := make(chan struct{})
@@ -272,12 +282,18 @@ func (b *backend) History(ctx context.Context, p *leasepb.HistoryRequest) (*leas
 	return wire.HistoryPageToProto(page), err
 }
 
-// Status returns fixed, arbitrary values, and lists only this node.
+// Status returns fixed, arbitrary values, and lists this node and its peers.
 func (b *backend) Status(context.Context, *leasepb.StatusRequest) (*leasepb.StatusResponse, error) {
-	return &leasepb.StatusResponse{
+	status := &leasepb.StatusResponse{
 		ClusterId: "c", Leader: b.knownLeader().ID, Term: 3, NowMs: 5, DigestIndex: 8, Digests: map[string]string{b.id: "ff"},
 		Members: []*leasepb.Member{{Id: b.id, PeerAddr: "p:1", ApiAddr: b.addr, Role: "leader", Healthy: true, AppliedIndex: 9}},
-	}, nil
+	}
+	b.set(func() {
+		for _, peer := range b.peers {
+			status.Members = append(status.Members, &leasepb.Member{Id: peer.id, ApiAddr: peer.addr})
+		}
+	})
+	return status, nil
 }
 
 func dial(t *testing.T, nodes ...*backend) *client.Client {

@@ -17,9 +17,10 @@ import (
 // output.
 func (c *Client) Backup(ctx context.Context, w io.Writer) error {
 	var failures lastError // keeps the most informative error, for when ctx ends
-	for round := 0; ; round++ {
+	p := payment{priority: retry.Normal}
+	for {
 		for _, addr := range c.conns.addresses() {
-			result := c.backupFrom(ctx, addr, w)
+			result := c.backupFrom(ctx, addr, p, w)
 			if !result.canTryAnotherNode() {
 				return result.err
 			}
@@ -30,9 +31,10 @@ func (c *Client) Backup(ctx context.Context, w io.Writer) error {
 			if failures.onlyDeadEnds(c.conns) {
 				return result.err
 			}
-		}
-		if !retry.Wait(ctx, round) {
-			return retry.GiveUp(ctx, failures.err, nil)
+			p.paid = c.conns.budget.Take(ctx, p.priority)
+			if ctx.Err() != nil {
+				return retry.GiveUp(ctx, failures.err, nil)
+			}
 		}
 	}
 }
@@ -55,31 +57,31 @@ func (r backupResult) canTryAnotherNode() bool {
 }
 
 // backupFrom writes the backup of the node at addr to w.
-func (c *Client) backupFrom(ctx context.Context, addr string, w io.Writer) backupResult {
-	conn, err := c.conns.longConn(addr) // a connection that renewals do not share
+func (c *Client) backupFrom(ctx context.Context, addr string, p payment, w io.Writer) backupResult {
+	conn, err := c.conns.useLong(addr, p)
 	if err != nil {
 		return backupResult{err: err, grpcErr: err}
 	}
-	defer c.conns.releaseLongConn(conn)
+	defer c.conns.release(conn)
 
 	ctx, cancel := context.WithCancel(c.conns.traced(ctx))
 	defer cancel()
-	dialEnded := c.conns.awaitDialBriefly(ctx, conn)
+	dialEnded := c.conns.awaitDialBriefly(ctx, conn.link)
 	if !dialEnded { // gRPC keeps connecting, so this node may be ready in the next round
 		return backupFailure(addr, errOverdue)
 	}
 
 	result := c.copyBackup(ctx, conn, w)
 	if result.grpcErr != nil {
-		c.conns.retireIfOld(conn) // later calls use a new connection
+		c.conns.markFailing(conn.link)
 	}
 	return result
 }
 
 // copyBackup requests a backup on conn, and copies its parts to w.
-func (c *Client) copyBackup(ctx context.Context, conn *longConn, w io.Writer) backupResult {
+func (c *Client) copyBackup(ctx context.Context, conn use, w io.Writer) backupResult {
 	started := false
-	stream, grpcErr := leasepb.NewClusterServiceClient(c.conns.pinned(conn)).Backup(ctx, &leasepb.BackupRequest{})
+	stream, grpcErr := leasepb.NewClusterServiceClient(c.conns.pinned(conn.via)).Backup(ctx, &leasepb.BackupRequest{})
 	for grpcErr == nil {
 		var part *leasepb.BackupResponse
 		part, grpcErr = stream.Recv()

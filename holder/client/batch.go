@@ -28,7 +28,7 @@ func (c *Client) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]l
 		do:        method(service.BatchRenew, p),
 		renewals:  reqs,
 		class:     batchRenewCall,
-		weight:    len(reqs) / renewalsPerWeight, // a larger batch is retried and hedged less often
+		renews:    true,
 		onAttempt: func(err error) {
 			for _, req := range reqs {
 				if req.OnAttempt != nil {

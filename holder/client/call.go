@@ -25,7 +25,7 @@ var errOverdue = status.Error(codes.DeadlineExceeded, "no response yet")
 
 // attempt is one request to one node.
 type attempt struct {
-	link            *link // the connection that it uses
+	use
 	began           time.Time
 	ageAtLastReport time.Duration // its age when its silence was last reported
 	overdue         bool          // it has had no response for so long that another attempt is due
@@ -44,15 +44,15 @@ type attemptResult[R any] struct {
 //	attempt 1, to n1   |------ no response ------------------| canceled
 //	attempt 2, to n2                 |-- unavailable         |           a hedge
 //	attempt 3, to n3                                   |-----| result    a retry
-//	                   | hedge delay |       | backoff |
+//	                   | hedge delay |       | token   |
 //
 // One goroutine at a time owns the exchange, so it needs no mutex, and callbacks are sequential.
 type exchange[R any] struct {
-	conns       *conns
-	rpc         rpc[R]         // what to send
-	route       route          // where attempts have gone
-	outcome     callOutcome[R] // what they have returned
-	backoffStep int            // rises with each failure
+	conns   *conns
+	rpc     rpc[R]         // what to send
+	route   route          // where attempts have gone
+	outcome callOutcome[R] // what they have returned
+	ticket  *retry.Ticket  // for the next attempt, or nil
 
 	cancel   context.CancelFunc // ends all attempts
 	results  chan attemptResult[R]
@@ -64,16 +64,13 @@ func newExchange[R any](c *conns, r *rpc[R], cancel context.CancelFunc) *exchang
 	return &exchange[R]{
 		rpc: *r,
 		route: route{
-			targets:   r.targets,
-			policy:    c.hedgePolicyFor(r.class),
-			began:     time.Now(),
-			hedgeCost: r.hedgeCost(),
+			targets: r.targets,
+			policy:  c.hedgePolicyFor(r.class),
 		},
-		outcome:     callOutcome[R]{unknownErr: r.unknownErr},
-		conns:       c,
-		cancel:      cancel,
-		results:     make(chan attemptResult[R], 1),
-		backoffStep: r.firstBackoffStep(),
+		outcome: callOutcome[R]{unknownErr: r.unknownErr},
+		conns:   c,
+		cancel:  cancel,
+		results: make(chan attemptResult[R], 1),
 	}
 }
 
@@ -87,10 +84,14 @@ func call[R any](ctx context.Context, c *conns, r *rpc[R]) (R, error) {
 
 // callTimed is like call, but also returns when the successful attempt was sent.
 func callTimed[R any](ctx context.Context, c *conns, r *rpc[R]) (reply[R], error) {
+	payment, err := c.pay(ctx, r.priority())
+	if err != nil {
+		return reply[R]{}, retry.GiveUp(ctx, r.named(err), r.unknownErr)
+	}
 	attemptsCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	x := newExchange(c, r, cancel)
-	first, err := c.beginAttempt(&x.route)
+	first, err := c.beginAttempt(&x.route, payment)
 	if err != nil {
 		return reply[R]{}, retry.GiveUp(ctx, err, r.unknownErr)
 	}
@@ -155,6 +156,8 @@ func (x *exchange[R]) eventLoop(ctx context.Context, step nextStep) {
 			step = x.handleResult(ctx, result)
 		case <-timer:
 			step = x.handleTimer(ctx)
+		case <-x.ticket.Granted():
+			step = x.startAttempt(ctx)
 		case <-ctx.Done():
 			step = nextStep{action: finishCall}
 		}
@@ -167,6 +170,7 @@ func (x *exchange[R]) eventLoop(ctx context.Context, step nextStep) {
 // they lead to no next step.
 func (x *exchange[R]) cancelOpenAttempts(ctx context.Context) {
 	x.cancel()
+	x.cancelTicket()
 	for len(x.route.openAttempts) > 0 {
 		_ = x.handleResult(ctx, <-x.results)
 	}
@@ -177,7 +181,7 @@ func (x *exchange[R]) send(ctx context.Context, a *attempt) attemptResult[R] {
 	result := attemptResult[R]{attempt: a}
 	result.reply.sentAt = reading(x.rpc.clock)
 	result.reply.renewalsSentAt = readings(x.rpc.renewals)
-	result.reply.resp, result.grpcErr = x.rpc.do(ctx, x.conns.pinned(a.link.conn))
+	result.reply.resp, result.grpcErr = x.rpc.do(ctx, x.conns.pinned(a.via))
 	return result
 }
 
@@ -186,13 +190,14 @@ func (x *exchange[R]) hedgeDelay(ctx context.Context) time.Duration {
 	return x.route.policy.delay(ctx, max(x.rpc.hedgeFloor(), x.conns.configuredHedgeDelay))
 }
 
-// handleTimer is called when the call's timer fires. Normally a hedge delay or a backoff is over, and another attempt
-// is due. The timer has one other use: after a node has rejected an attempt, it gives the attempts that are still open
-// some time to succeed.
+// handleTimer is called when the call's timer fires. Normally a hedge delay is over, and another attempt is due. The
+// timer has one other use: after a node has rejected an attempt, it gives the attempts that are still open some time to
+// succeed.
 func (x *exchange[R]) handleTimer(ctx context.Context) nextStep {
 	switch {
 	case !x.outcome.isRejected():
-		return x.startAttempt(ctx)
+		x.noteOverdue(ctx)
+		return x.requestAttempt(ctx)
 	case inconclusive(x.outcome.rejection):
 		// A rejection such as "overloaded" says nothing about the open attempts, which may yet be applied.
 		return nextStep{action: keepWaiting}
@@ -202,36 +207,62 @@ func (x *exchange[R]) handleTimer(ctx context.Context) nextStep {
 	}
 }
 
-// startAttempt starts a retry or a hedge, if one is possible.
-func (x *exchange[R]) startAttempt(ctx context.Context) nextStep {
-	x.route.hedgeAfter = x.hedgeDelay(ctx)
-	x.noteOverdue(ctx)
-	// Start nothing if too many attempts are open, or if there is no time for a response. An attempt that times out may
-	// have been applied, so it would turn a definite failure into an unknown outcome.
-	outOfTime := ctx.Err() != nil || retry.TimeLeft(ctx) < retry.MinAttempt/2
-	if outOfTime || len(x.route.openAttempts) == maxOpenAttempts {
-		return wakeAfter(x.route.hedgeAfter)
+// requestAttempt queues for the token of a retry or a hedge, if one is possible.
+func (x *exchange[R]) requestAttempt(ctx context.Context) nextStep {
+	if x.ticket == nil && x.mayAttempt(ctx) && x.conns.hasFreeAddress(&x.route) {
+		x.ticket = x.conns.budget.Request(x.rpc.priority())
 	}
+	return x.awaitOpenAttempts(ctx)
+}
 
-	a, err := x.conns.beginAttempt(&x.route)
-	if errors.Is(err, errNoAttemptNow) {
-		return wakeAfter(x.route.hedgeAfter)
+// mayAttempt is false if too many attempts are open, or if there is no time for a response. An attempt that times out
+// may have been applied, so it would turn a definite failure into an unknown outcome.
+func (x *exchange[R]) mayAttempt(ctx context.Context) bool {
+	outOfTime := ctx.Err() != nil || retry.TimeLeft(ctx) < retry.MinAttempt/2
+	return !outOfTime && len(x.route.openAttempts) < maxOpenAttempts
+}
+
+// awaitOpenAttempts sets the timer for when the open attempts, if any, are overdue.
+func (x *exchange[R]) awaitOpenAttempts(ctx context.Context) nextStep {
+	if len(x.route.openAttempts) == 0 {
+		return wakeAfter(retry.TimeLeft(ctx))
 	}
+	return wakeAfter(x.hedgeDelay(ctx))
+}
+
+func (x *exchange[R]) cancelTicket() {
+	x.ticket.Cancel()
+	x.ticket = nil
+}
+
+// startAttempt spends the token that the call has just got.
+func (x *exchange[R]) startAttempt(ctx context.Context) nextStep {
+	if !x.mayAttempt(ctx) {
+		x.cancelTicket()
+		return nextStep{action: keepWaiting}
+	}
+	a, err := x.conns.beginAttempt(&x.route, payment{paid: true})
+	if errors.Is(err, errNoAttemptNow) {
+		x.cancelTicket()
+		return nextStep{action: keepWaiting}
+	}
+	x.ticket = nil
 	if err != nil {
 		x.outcome.abort(err)
 		return nextStep{action: finishCall}
 	}
 	go func() { x.results <- x.send(ctx, a) }()
-	return wakeAfter(x.route.hedgeAfter)
+	return x.awaitOpenAttempts(ctx)
 }
 
 // noteOverdue records the open attempts that are overdue, and reports those that stay silent.
 func (x *exchange[R]) noteOverdue(ctx context.Context) {
+	hedgeDelay := x.hedgeDelay(ctx)
 	for _, a := range x.route.openAttempts {
 		age := time.Since(a.began)
-		if age >= x.route.hedgeAfter {
+		if age >= hedgeDelay {
 			a.overdue = true
-			x.conns.markSuspected(a.link)
+			x.conns.noteOverdue(a.link)
 		}
 		if age-a.ageAtLastReport >= silenceInterval {
 			a.ageAtLastReport = age

@@ -24,7 +24,7 @@ import (
 
 // handleResult handles the end of an attempt, and returns what the call does next.
 func (x *exchange[R]) handleResult(ctx context.Context, r attemptResult[R]) nextStep {
-	defer x.conns.release(r.link)
+	defer x.conns.release(r.use)
 	x.route.removeAttempt(r.attempt)
 	x.report(ctx, r.link.addr, r.grpcErr)
 	if r.grpcErr == nil {
@@ -50,12 +50,32 @@ func (x *exchange[R]) handleResult(ctx context.Context, r attemptResult[R]) next
 func (x *exchange[R]) handleSuccess(r attemptResult[R]) {
 	if !x.outcome.succeeded {
 		x.outcome.noteSuccess(r.reply)
-		x.conns.learnFromResponse(&x.route, r.attempt, leaderIn(r.reply.resp))
+		x.noteServed(r.attempt, leaderIn(r.reply.resp))
 		return
 	}
 	if x.rpc.effect == wire.Mutates && x.outcome.unknownErr == nil {
 		x.noteDiscardedSuccess(r)
 	}
+}
+
+// noteServed records that the attempt a has got a result or a rejection, which names that leader.
+func (x *exchange[R]) noteServed(a *attempt, leader wire.Leader) {
+	if !x.rpc.quiet { // a node without a leader serves those too
+		x.conns.reward(a.payment)
+	}
+	if x.rpc.renews {
+		x.conns.standing.Store(true)
+	}
+	if !x.route.toLeader() {
+		return
+	}
+	x.route.policy.observe(time.Since(a.began)) // adjusts the hedge delay
+	for _, overtaken := range x.route.openAttempts {
+		if overtaken.overdue && overtaken.began.Before(a.began) {
+			x.conns.noteOverdue(overtaken.link) // even if it has received something else meanwhile
+		}
+	}
+	x.conns.noteResponse(a.link, leader)
 }
 
 // noteDiscardedSuccess handles the second successful attempt of a mutation. The caller gets only the first response,
@@ -67,7 +87,9 @@ func (x *exchange[R]) noteDiscardedSuccess(r attemptResult[R]) {
 
 // handleRejection handles a definite error, such as that the key is held.
 func (x *exchange[R]) handleRejection(ctx context.Context, r attemptResult[R], err error) nextStep {
-	x.conns.learnFromResponse(&x.route, r.attempt, wire.LeaderOf(r.grpcErr))
+	if !retry.Unserved(err) { // a rollback is this client's own verdict
+		x.noteServed(r.attempt, wire.LeaderOf(r.grpcErr))
+	}
 	x.outcome.noteRejection(err)
 	if x.rpc.effect == wire.Reads {
 		return nextStep{action: finishCall}
@@ -76,11 +98,11 @@ func (x *exchange[R]) handleRejection(ctx context.Context, r attemptResult[R], e
 	return x.waitForOthers(ctx, r.attempt)
 }
 
-// handleOverload handles a rejection for lack of capacity. Unlike handleRejection, it does not record the latency. An
-// overloaded node rejects quickly, and a low latency would make the client hedge sooner, which adds to the load.
+// handleOverload handles a rejection for lack of capacity. Unlike handleRejection, it earns no tokens and does not
+// record the latency. An overloaded node rejects quickly, and either would make the client hedge more.
 func (x *exchange[R]) handleOverload(ctx context.Context, r attemptResult[R], err error) nextStep {
 	if x.route.toLeader() { // the call needs the leader, so remember which node that is
-		x.conns.noteResponse(r.link.addr, wire.LeaderOf(r.grpcErr))
+		x.conns.noteResponse(r.link, wire.LeaderOf(r.grpcErr))
 	}
 	x.outcome.noteRejection(err)
 	return x.waitForOthers(ctx, r.attempt) // another attempt may still be served
@@ -89,6 +111,7 @@ func (x *exchange[R]) handleOverload(ctx context.Context, r attemptResult[R], er
 // waitForOthers delays the end of a rejected call while other attempts are open. They get as much time as the rejected
 // attempt took, plus the delay after which an attempt counts as slow.
 func (x *exchange[R]) waitForOthers(ctx context.Context, rejected *attempt) nextStep {
+	x.cancelTicket()
 	if len(x.route.openAttempts) == 0 {
 		return nextStep{action: finishCall}
 	}
@@ -111,20 +134,21 @@ func (x *exchange[R]) handleUnserved(ctx context.Context, r attemptResult[R], er
 	return nextStep{action: finishCall}
 }
 
-// avoidNode steers later attempts away from the node at which r has failed.
-func (x *exchange[R]) avoidNode(r attemptResult[R]) {
-	x.conns.markSuspected(r.link)
+// noteFailure steers later attempts away from the node at which r has failed.
+func (x *exchange[R]) noteFailure(r attemptResult[R]) {
 	if x.route.toLeader() {
-		x.conns.noteFailure(r.link.addr, r.grpcErr)
+		x.conns.noteFailure(r.link, r.grpcErr)
+	} else {
+		x.conns.markFailing(r.link)
 	}
 }
 
-// scheduleRetry records the failure of r, and backs off before the next attempt.
+// scheduleRetry records the failure of r, and requests the next attempt.
 func (x *exchange[R]) scheduleRetry(ctx context.Context, r attemptResult[R], err error) nextStep {
 	// If the end of ctx has cut the attempt short, the node is to blame only if its response was already overdue.
 	nodeIsToBlame := ctx.Err() == nil || r.overdue
 	if nodeIsToBlame {
-		x.avoidNode(r)
+		x.noteFailure(r)
 	}
 
 	// Remember the error for the caller. Stop if every address is a "dead end" that is not worth a retry, for example
@@ -134,14 +158,7 @@ func (x *exchange[R]) scheduleRetry(ctx context.Context, r attemptResult[R], err
 	if x.outcome.lastErr.onlyDeadEnds(x.conns) {
 		return nextStep{action: finishCall}
 	}
-
-	x.route.trigger = afterFailure
-	delay, ok := retry.CallDelay(ctx, x.backoffStep)
-	x.backoffStep++
-	if !ok { // no time for a retry, but an open attempt may still succeed
-		return wakeAfter(retry.TimeLeft(ctx))
-	}
-	return wakeAfter(delay)
+	return x.requestAttempt(ctx)
 }
 
 // leaderIn returns the leader that a response names, if any.

@@ -20,6 +20,10 @@ import (
 // the error is [lease.ErrOutcomeUnknown] if a mutation may have been applied, and
 // [lease.ErrUnavailable] otherwise.
 //
+// All retries and hedges of a client share one budget: after a first burst, they add about one request per second
+// until the cluster serves one. A client that holds, waits or watches keeps a connection to every node, so that a
+// failover needs no handshake. Share one client within a process.
+//
 // A client is pinned to one cluster; see [WithClusterID]. It skips nodes of other clusters, and
 // returns a [*lease.WrongClusterError] if it finds only those. Once it detects that the cluster has lost
 // state, all lease operations fail with a [*lease.RolledBackError] until the cluster is restored.
@@ -90,6 +94,8 @@ func Dial(endpoints []string, options ...Option) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
+	c.background.Go(c.standingLoop)
+	c.background.Go(c.checkLoop)
 	if !c.endpointsOnly {
 		c.background.Go(c.discoverLoop)
 	}
@@ -109,6 +115,7 @@ func (c *Client) Renew(ctx context.Context, req lease.RenewRequest) (lease.Resul
 		operation: operationOf(lease.OpRenew, req.Key),
 		onAttempt: req.OnAttempt,
 		do:        method(service.Renew, p),
+		renews:    true,
 		clock:     req.Clock,
 	})
 }

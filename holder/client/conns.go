@@ -34,10 +34,12 @@ type conns struct {
 	pin          pin                // the cluster that this client is bound to
 	availability retry.Availability // logs outages, and has the client's logger
 	failFast     atomic.Bool        // see WithFailFast
-	waits        atomic.Int64       // counts the acquires that are waiting for their keys
-	pacer        *retry.Pacer       // spaces the requests ("polls") of those acquires while the cluster is overloaded
+	budget       *retry.Budget      // limits all recovery traffic
+	standing     atomic.Bool        // the client has held, waited or watched; see standing.go
+	longRunning  atomic.Int64       // counts the waits and the watches
+	checkDue     chan struct{}      // wakes checkLoop
 
-	// To "hedge" a call is to send it to a second node if the first is slow. Each kind of call has its own policy.
+	// To "hedge" a call is to send it to a second node if the first is slow. Each kind of call has its own latency.
 	hedges        hedgePolicy // for ordinary calls
 	batchHedges   hedgePolicy // for batches of renewals
 	sessionHedges hedgePolicy // for sessions
@@ -46,14 +48,12 @@ type conns struct {
 	end        context.CancelFunc
 	background sync.WaitGroup
 
-	mu           sync.Mutex // guards the fields below
-	closed       bool
-	members      memberList
-	leader       leaderSearch
-	currentLinks map[string]*link       // by address, the connection for calls other than polls and watches
-	links        map[*link]struct{}     // currentLinks, plus any other link with a call in progress
-	longConns    map[string][]*longConn // by address, the connections for polls and watches
-	checking     map[string]bool        // the addresses whose connections are being checked
+	mu      sync.Mutex // guards the fields below
+	closed  bool
+	members memberList
+	leader  leaderSearch
+	current map[string][]*link // by address, the links for new calls; no slice is empty
+	links   map[*link]struct{} // all links that are not closed
 }
 
 // errClientClosed is the error of calls after Close.
@@ -61,14 +61,12 @@ var errClientClosed = fmt.Errorf("the client is closed: %w", lease.ErrUnavailabl
 
 func newConns(endpoints []string, options []Option) (*conns, error) {
 	c := &conns{
-		pacer:        retry.NewPacer(),
-		endpoints:    endpoints,
-		currentLinks: map[string]*link{},
-		links:        map[*link]struct{}{},
-		longConns:    map[string][]*longConn{},
-		leader:       newLeaderSearch(),
-		dialer:       dialer{names: newNameCache(), proxy: http.ProxyFromEnvironment},
-		checking:     map[string]bool{},
+		endpoints: endpoints,
+		dialer:    dialer{names: newNameCache(), proxy: http.ProxyFromEnvironment},
+		budget:    retry.NewBudget(),
+		checkDue:  make(chan struct{}, 1),
+		current:   map[string][]*link{},
+		links:     map[*link]struct{}{},
 	}
 	c.lifetime, c.end = context.WithCancel(context.Background())
 	c.availability.Log = logqueue.New(nil)
@@ -82,7 +80,7 @@ func newConns(endpoints []string, options []Option) (*conns, error) {
 		return nil, err
 	}
 	for _, addr := range endpoints { // c is not shared yet, so no lock is needed
-		if _, err := c.linkLocked(addr); err != nil {
+		if _, err := c.linkLocked(addr, 0); err != nil {
 			return nil, errors.Join(err, c.close())
 		}
 	}
@@ -151,23 +149,56 @@ func (c *conns) close() error {
 	defer c.availability.Log.Flush()
 	defer c.background.Wait()
 	c.mu.Lock()
-	links, long := c.links, c.longConns
+	links := c.links
 	c.closed = true
-	c.currentLinks = nil
+	c.current = nil
 	c.links = nil
-	c.longConns = nil
 	c.mu.Unlock()
+	c.budget.Close()
 
 	var err error
 	for l := range links {
 		err = errors.Join(err, l.conn.Close())
 	}
-	for _, conns := range long {
-		for _, l := range conns {
-			err = errors.Join(err, l.Close())
-		}
-	}
 	return err
+}
+
+// pay draws on the budget for the first attempt of a call, unless that is free; see [retry.Purpose].
+func (c *conns) pay(ctx context.Context, priority retry.Priority) (payment, error) {
+	switch retry.PurposeOf(ctx) {
+	case retry.First:
+		return payment{priority: priority}, nil
+	case retry.Optional: // it duplicates a call, so its response is no sign of recovery, and earns nothing
+		if !c.budget.TryTake(retry.Spare) {
+			return payment{}, retry.ErrSkipped
+		}
+		return payment{priority: retry.Spare}, nil
+	case retry.Deferred:
+		priority = retry.Spare
+	}
+	if !c.budget.Take(ctx, priority) {
+		return payment{}, c.errNoToken()
+	}
+	return payment{paid: true}, nil
+}
+
+var errBackingOff = fmt.Errorf("%w: not sent, because the client is backing off", lease.ErrUnavailable)
+
+// errNoToken returns the error of a call that has ended while it waited for the budget.
+func (c *conns) errNoToken() error {
+	if latest := c.availability.Latest(); latest != nil {
+		return &retry.LastAttemptError{Err: errBackingOff, Latest: latest}
+	}
+	return errBackingOff
+}
+
+// reward credits the budget for an attempt that the cluster has served.
+func (c *conns) reward(p payment) {
+	if p.paid {
+		c.budget.Recovered()
+	} else {
+		c.budget.Served()
+	}
 }
 
 // noteAttempt passes the result of one request to c.availability, which logs outages. It returns true if the node did

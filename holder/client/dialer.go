@@ -31,10 +31,13 @@ type dialer struct {
 	token       tokenSource // nil without one
 }
 
+// never is a delay that does not pass, and that does not overflow a time.
+const never = 100 * 365 * 24 * time.Hour
+
 // connect returns a new gRPC connection to addr, which dials on first use.
-func (d *dialer) connect(addr string, options ...grpc.DialOption) (*channel, error) {
+func (d *dialer) connect(addr string) (*channel, error) {
 	resolver := "dns:///"
-	options = append(options, callstream.DialOptions()...)
+	options := callstream.DialOptions()
 	if d.custom != nil { // it gets the address as it is
 		resolver = "passthrough:///"
 		options = append(options, grpc.WithContextDialer(d.custom))
@@ -52,21 +55,15 @@ func (d *dialer) connect(addr string, options ...grpc.DialOption) (*channel, err
 		// If a name has several addresses, shuffle them, so that a new connection can reach another node.
 		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig":[{"pick_first":{"shuffleAddressList":true}}]}`),
 		// A peer that disappears silently is noticed within 20 s, also on an idle connection.
-		// Calls hedge to another node much sooner, so this and the connect timeout can be generous.
+		// Calls hedge to another node much sooner, so this can be generous.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{
 			Time:                10 * time.Second,
 			Timeout:             10 * time.Second,
 			PermitWithoutStream: true,
 		}),
-		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff: backoff.Config{
-				BaseDelay:  50 * time.Millisecond,
-				Multiplier: 1.6,
-				Jitter:     0.2,
-				MaxDelay:   time.Second,
-			},
-			MinConnectTimeout: 20 * time.Second,
-		}),
+		// The client decides when to connect again, and when a dial has timed out; see [link].
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.Config{BaseDelay: never, MaxDelay: never}}),
+		grpc.WithIdleTimeout(0),
 	)
 
 	conn, err := grpc.NewClient(resolver+addr, options...)
@@ -98,23 +95,26 @@ func (d *dialer) describe(addr string) string {
 // usesDNS reports whether the client itself resolves addr.
 func (d *dialer) usesDNS(addr string) bool { return d.custom == nil && d.proxyFor(addr) == "" }
 
-// channel is a gRPC connection and its latest socket.
+// channel is a gRPC connection, and what its socket has received.
 type channel struct {
 	*grpc.ClientConn
-	socket atomic.Pointer[socket]
+	accepted atomic.Bool  // the peer has accepted the socket
+	received atomic.Int64 // bytes; counting responses would mistake a large, slow one for silence
 }
 
-func (ch *channel) bytesReceived() int64 { return ch.socket.Load().received.Load() }
+func (ch *channel) hasSocket() bool { return ch.accepted.Load() }
 
-// socket counts the bytes that arrive. Counting responses would mistake a large, slow one for silence.
+func (ch *channel) bytesReceived() int64 { return ch.received.Load() }
+
+// socket counts the bytes that arrive for a channel.
 type socket struct {
 	net.Conn
-	received atomic.Int64
+	channel *channel
 }
 
-func (s *socket) Read(b []byte) (int, error) {
+func (s socket) Read(b []byte) (int, error) {
 	n, err := s.Conn.Read(b)
-	s.received.Add(int64(n))
+	s.channel.received.Add(int64(n))
 	return n, err
 }
 
@@ -128,7 +128,6 @@ type socketRecorder struct {
 func (r socketRecorder) ClientHandshake(
 	ctx context.Context, authority string, raw net.Conn,
 ) (net.Conn, credentials.AuthInfo, error) {
-	s := &socket{Conn: raw}
-	r.channel.socket.Store(s)
-	return r.TransportCredentials.ClientHandshake(ctx, authority, s)
+	r.channel.accepted.Store(true)
+	return r.TransportCredentials.ClientHandshake(ctx, authority, socket{raw, r.channel})
 }

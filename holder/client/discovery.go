@@ -35,7 +35,7 @@ func (c *conns) discoverLoop() {
 			continue
 		}
 
-		foundAll := c.lookUpMembers(c.addresses, idleLookupTimeout)
+		foundAll := c.lookUpMembers(retry.For(c.lifetime, retry.Optional), c.addresses, idleLookupTimeout)
 		if foundAll {
 			delay = membersInterval
 		} else {
@@ -45,8 +45,8 @@ func (c *conns) discoverLoop() {
 }
 
 // lookUpMembers gets the member list from one of targets, and reports whether it has all addresses.
-func (c *conns) lookUpMembers(targets func() []string, timeout time.Duration) (foundAll bool) {
-	ctx, cancel := context.WithTimeout(c.lifetime, timeout)
+func (c *conns) lookUpMembers(ctx context.Context, targets func() []string, timeout time.Duration) (foundAll bool) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	status, err := call(ctx, c, &rpc[*leasepb.StatusResponse]{
 		effect:  wire.Reads,
@@ -73,7 +73,8 @@ func (c *conns) refreshMembersIfDue(addr string) {
 	}
 	c.members.postponeRefresh()
 	c.background.Go(func() {
-		c.lookUpMembers(func() []string { return append([]string{addr}, c.addresses()...) }, membersInterval)
+		targets := func() []string { return append([]string{addr}, c.addresses()...) }
+		c.lookUpMembers(c.lifetime, targets, membersInterval)
 	})
 }
 

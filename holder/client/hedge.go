@@ -8,12 +8,8 @@ import (
 	"github.com/leasenode/leasenode/holder/internal/retry"
 )
 
-// A hedge is an extra attempt that a call sends to another node while a slow attempt is still open. Hedges get
-// around a node that hangs, but they add load if the whole cluster is slow. This file has their two limits:
-//
-//   - The hedge delay is how long an attempt may take before it is hedged. It follows recent latencies.
-//   - The hedge budget is a bucket of tokens. A hedge normally costs one, and is not sent if the bucket is
-//     empty.
+// A hedge is an extra attempt that a call sends to another node while a slow attempt is still open. The hedge delay is
+// how long an attempt may take before that. It follows recent latencies.
 
 const (
 	// minHedgeDelay and maxHedgeDelay bound the hedge delay. firstHedgeDelay applies before the
@@ -27,17 +23,6 @@ const (
 	// slowHedgeDelay is the minimum for polls and for calls that any node can serve, whose latency
 	// is unrelated to that of lease operations.
 	slowHedgeDelay = time.Second
-
-	// As in gRPC's retry throttling, served calls refill the bucket. It also refills with time, or a client
-	// whose node hangs would never earn the token that it needs to try another.
-	hedgeBurst      = 10  // tokens in a full bucket
-	hedgesPerCall   = 0.1 // tokens added for each served attempt
-	hedgesPerSecond = 1   // tokens added each second
-
-	// A large batch of renewals is expensive to repeat, so it has a "weight": its size divided by
-	// renewalsPerWeight. Its hedges cost that many extra tokens, and its retries back off longer. A full batch
-	// of 1,000 has a weight of 8, so one hedge costs 9 of the 10 tokens.
-	renewalsPerWeight = 125
 )
 
 // WithHedgeDelay sets the minimum time that a call waits for a response before it sends a hedged
@@ -47,8 +32,7 @@ const (
 // sessions and batches of renewals.
 func WithHedgeDelay(d time.Duration) Option { return func(c *conns) { c.configuredHedgeDelay = d } }
 
-// callClass is a kind of call with its own [hedgePolicy]. The classes are separate because their latencies differ, and
-// so that one cannot use up the hedges of another.
+// callClass is a kind of call with its own [hedgePolicy], because their latencies differ.
 type callClass int
 
 const (
@@ -68,14 +52,11 @@ func (c *conns) hedgePolicyFor(class callClass) *hedgePolicy {
 	}
 }
 
-// hedgePolicy has the hedge delay and the hedge budget for one kind of call. The zero value has a full bucket.
-// It is safe for concurrent use.
+// hedgePolicy has the hedge delay for one kind of call. It is safe for concurrent use.
 type hedgePolicy struct {
 	mu                 sync.Mutex
 	measured           bool          // a latency has been observed
 	latency, deviation time.Duration // moving averages of the latency and of how much it varies
-	spent              float64       // tokens missing from the bucket
-	refilled           time.Time     // when tokens were last added for elapsed time
 }
 
 // observe records the latency of an attempt that was served.
@@ -88,7 +69,6 @@ func (p *hedgePolicy) observe(latency time.Duration) {
 	p.measured = true
 	p.deviation += ((latency - p.latency).Abs() - p.deviation) / 4
 	p.latency += (latency - p.latency) / 8
-	p.spent = max(0, p.spent-hedgesPerCall)
 }
 
 // delay returns the hedge delay: the average latency plus four deviations, such as 200 ms for 120 ± 20 ms. It
@@ -103,26 +83,4 @@ func (p *hedgePolicy) delay(ctx context.Context, floor time.Duration) time.Durat
 	}
 	ceiling := max(retry.MinAttempt, retry.TimeLeft(ctx)/3)
 	return min(max(delay, floor), ceiling)
-}
-
-// spend takes tokens for a hedge, and reports whether there were enough.
-func (p *hedgePolicy) spend(tokens float64) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	now := time.Now()
-	p.spent = max(0, p.spent-now.Sub(p.refilled).Seconds()*hedgesPerSecond)
-	p.refilled = now
-	if p.spent+tokens > hedgeBurst {
-		return false
-	}
-	p.spent += tokens
-	return true
-}
-
-// refund puts one token back. A waiting acquire sends overlapping requests, called polls, to stay in the key's queue.
-// It may pay for one as a hedge, and gets the token back if the poll turns out to have been needed anyway.
-func (p *hedgePolicy) refund() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.spent = max(0, p.spent-1)
 }

@@ -74,7 +74,7 @@ func hangOnce(b *backend) {
 func TestDeadlineIsMeasuredFromSuccessfulAttempt(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const ttl, window, firstAttempt = 3 * time.Second, 2400 * time.Millisecond, 750 * time.Millisecond
-		nodes, client := startInBubble(t, 1, leasetest.NewMemory(lease.NewSystemClock()), rarelyHedge())
+		nodes, client := startInBubble(t, 2, leasetest.NewMemory(lease.NewSystemClock()), rarelyHedge())
 		h := newHolder(t, client, holder.Config{Owner: "r1", TTL: ttl, Renewal: holder.Manual, Clock: lease.NewSystemClock()})
 		hangOnce(nodes[0])
 		start := time.Now()
@@ -109,7 +109,7 @@ func (s noSentAtStore) Renew(ctx context.Context, req lease.RenewRequest) (lease
 func TestDeadlineWithoutSentAtIsMeasuredFromCall(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const ttl, window, firstAttempt = 3 * time.Second, 2400 * time.Millisecond, 750 * time.Millisecond
-		nodes, client := startInBubble(t, 1, leasetest.NewMemory(lease.NewSystemClock()), rarelyHedge())
+		nodes, client := startInBubble(t, 2, leasetest.NewMemory(lease.NewSystemClock()), rarelyHedge())
 		h := newHolder(t, noSentAtStore{client}, holder.Config{Owner: "r1", TTL: ttl, Renewal: holder.Manual, Clock: lease.NewSystemClock()})
 		hangOnce(nodes[0])
 		l := acquire(t, h, testKey)
@@ -126,7 +126,7 @@ func TestDeadlineWithoutSentAtIsMeasuredFromCall(t *testing.T) {
 func TestSentAtPassesThroughStoreWrapper(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const ttl, window, firstAttempt = 3 * time.Second, 2400 * time.Millisecond, 750 * time.Millisecond
-		nodes, client := startInBubble(t, 1, leasetest.NewMemory(lease.NewSystemClock()), rarelyHedge())
+		nodes, client := startInBubble(t, 2, leasetest.NewMemory(lease.NewSystemClock()), rarelyHedge())
 		h := newHolder(t, leasetest.NewFaulty(client), holder.Config{Owner: "r1", TTL: ttl, Clock: lease.NewSystemClock()})
 		hangOnce(nodes[0])
 		if left := acquire(t, h, testKey).Remaining(); left < window-firstAttempt/2 {

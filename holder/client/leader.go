@@ -1,132 +1,129 @@
 package client
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
-	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
 // This file chooses the address at which a call starts. Responses carry a leader hint: the address of the
-// node that the sender takes for the leader. The client follows the hints, and avoids addresses that have
-// recently failed.
+// node that the sender takes for the leader. The client follows a hint unless its connection to that node is in doubt.
+// A follower then forwards the calls.
 
-// firstAvoid and maxAvoid limit how long an unresponsive address is avoided.
-const (
-	firstAvoid = time.Second
-	maxAvoid   = time.Minute
-)
+// electionTime is how long calls may fail before the client counts that as an outage.
+const electionTime = time.Second
 
 // leaderSearch is what a client knows about the way to the leader. The mutex of conns guards it.
 type leaderSearch struct {
 	// addr is the address to use, or "" if there is none. It can be that of a follower, which forwards calls.
 	addr         string
-	nextEndpoint int                       // without addr, calls try the known addresses from this index
-	backoffs     map[string]addressBackoff // the addresses that have recently failed
-	respondedAt  map[string]time.Time      // when each address last served a call to the leader
+	nextEndpoint int       // without addr, calls try the known addresses from this index
+	failingSince time.Time // when a call to the leader first failed after its latest response, or zero
+	doubt        doubt     // since that response; see silence.go
 }
 
-func newLeaderSearch() leaderSearch {
-	return leaderSearch{backoffs: map[string]addressBackoff{}, respondedAt: map[string]time.Time{}}
+// inOutage reports whether retries should try all addresses alike. During an election, the working connections are the
+// best bet. But in an outage, those may lead only to nodes that are partitioned from the rest.
+func (s *leaderSearch) inOutage() bool {
+	return !s.failingSince.IsZero() && time.Since(s.failingSince) >= electionTime
 }
 
-// addressBackoff is the state of an address that recently failed to respond.
-type addressBackoff struct {
-	failures int
-	until    time.Time // until then, others are tried first
+// pick returns the address at which a call starts: the leader if it is known.
+func (c *conns) pick(p payment) string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.pickLocked(p)
 }
 
-// pickLocked returns the address at which a call starts: the leader if it is known.
-func (c *conns) pickLocked() string {
-	if c.leader.addr != "" {
-		return c.leader.addr
-	}
-	return c.endpointLocked()
-}
-
-// endpointLocked returns the next address that is not being avoided, or simply the next if all are.
-func (c *conns) endpointLocked() string {
+func (c *conns) pickLocked(p payment) string {
 	addrs := c.addressesLocked()
-	for i := range addrs {
-		if addr := addrs[(c.leader.nextEndpoint+i)%len(addrs)]; !c.avoidedLocked(addr) {
-			return addr
+	switch {
+	case c.leader.addr != "" && c.stateLocked(c.leader.addr) < linkSilent:
+		return c.leader.addr
+	case p.paid && c.leader.inOutage():
+		c.leader.nextEndpoint++
+		return addrs[(c.leader.nextEndpoint-1)%len(addrs)]
+	default:
+		return c.rotationLocked(c.leader.nextEndpoint)[0]
+	}
+}
+
+// rotation returns all addresses, beginning at that index, but those whose connection is in doubt last.
+func (c *conns) rotation(first int) []string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.rotationLocked(first)
+}
+
+func (c *conns) rotationLocked(first int) []string {
+	addrs := c.addressesLocked()
+	first %= len(addrs)
+	return c.workingFirstLocked(slices.Concat(addrs[first:], addrs[:first]))
+}
+
+// workingFirstLocked sorts addrs by the state of their connections, and otherwise keeps the order. Until one is
+// established, a dial in progress is as good as any other, so that the first calls of a client share it.
+func (c *conns) workingFirstLocked(addrs []string) []string {
+	anyReady := slices.ContainsFunc(addrs, func(addr string) bool { return c.stateLocked(addr) == linkReady })
+	rank := func(addr string) linkState {
+		state := c.stateLocked(addr)
+		if state == linkUnused || (state == linkConnecting && !anyReady) {
+			return linkReady
 		}
+		return state
 	}
-	return addrs[c.leader.nextEndpoint%len(addrs)]
+	slices.SortStableFunc(addrs, func(a, b string) int { return cmp.Compare(rank(a), rank(b)) })
+	return addrs
 }
 
-// noteResponse records a response from a node, and its leader hint.
-func (c *conns) noteResponse(from string, leader wire.Leader) {
-	defer c.refreshMembersIfDue(from) // runs after the unlock
+// noteResponse records that the leader has responded on l, and follows the response's hint.
+func (c *conns) noteResponse(l *link, leader wire.Leader) {
+	defer c.refreshMembersIfDue(l.addr) // runs after the unlock
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	delete(c.leader.backoffs, from)
-	c.leader.respondedAt[from] = time.Now()
-	c.leader.addr = from // this node works, so keep using it unless the hint below names a usable leader
-	if !c.endpointsOnly {
-		c.followHintLocked(leader.APIAddr)
-	}
+	l.failing = false
+	l.avoided = false
+	l.authenticated = true
+	c.leader.doubt = doubt{}
+	c.leader.failingSince = time.Time{}
+	c.leader.addr = l.addr // this node works, so keep using it unless the hint below names a usable leader
+	c.followHintLocked(leader.APIAddr)
 }
 
-// silentSince reports whether addr has not responded since t, although the address at which new calls start has
-// responded. The second condition distinguishes one dead node from a cluster that is slow as a whole.
-func (c *conns) silentSince(addr string, t time.Time) bool {
+// noteFailure records that a call to the leader was not served on l. It moves on: to the leader that the node has
+// named, if any, or else to the next known address.
+func (c *conns) noteFailure(l *link, grpcErr error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.leader.respondedAt[addr].Before(t) && c.leader.respondedAt[c.pickLocked()].After(t)
-}
-
-// noteFailure records that a node did not serve a call, and follows its leader hint, if any. A node
-// that did not respond is avoided for a while even if others report it as the leader, since it may
-// be unreachable only from here. Nodes of other clusters are avoided too.
-func (c *conns) noteFailure(from string, grpcErr error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	ourClusterResponded := wire.IsServerStatus(grpcErr) && wrongCluster(grpcErr) == nil
-	if ourClusterResponded {
-		delete(c.leader.backoffs, from)
-	} else {
-		c.avoidLocked(from)
+	c.markFailingLocked(l)
+	l.avoided = !wire.IsServerStatus(grpcErr) || wrongCluster(grpcErr) != nil
+	if c.leader.failingSince.IsZero() {
+		c.leader.failingSince = time.Now()
 	}
 
-	// Move on from this node: to the leader that it has named, or else to the next known address.
-	if i := slices.Index(c.addressesLocked(), from); i >= 0 {
+	if i := slices.Index(c.addressesLocked(), l.addr); i >= 0 && !c.leader.inOutage() {
 		c.leader.nextEndpoint = i + 1
 	}
-	if c.leader.addr == from {
+	if c.leader.addr == l.addr {
 		c.leader.addr = ""
 	}
-	if named := wire.LeaderOf(grpcErr).APIAddr; !c.endpointsOnly && named != from {
+	if named := wire.LeaderOf(grpcErr).APIAddr; named != l.addr {
 		c.followHintLocked(named)
 	}
 }
 
 // followHintLocked makes addr the leader's address, unless it cannot be used.
 func (c *conns) followHintLocked(addr string) {
-	if addr == "" || c.avoidedLocked(addr) {
+	if c.endpointsOnly || addr == "" || addr == c.leader.addr {
 		return
 	}
 	// Hints must not make the client open an unlimited number of connections.
-	if _, open := c.currentLinks[addr]; !open && len(c.currentLinks) >= len(c.endpoints)+maxLearned {
+	if _, open := c.current[addr]; !open && len(c.current) >= len(c.endpoints)+maxLearned {
 		return
 	}
-	if _, err := c.linkLocked(addr); err != nil {
-		return
-	}
-	c.leader.addr = addr
-}
-
-func (c *conns) avoidedLocked(addr string) bool {
-	return time.Now().Before(c.leader.backoffs[addr].until)
-}
-
-// avoidLocked makes new calls start elsewhere for a time that doubles with each failure. It ignores failures
-// while addr is already avoided, so that many calls that fail together double the time only once.
-func (c *conns) avoidLocked(addr string) {
-	avoid := retry.Backoff{Initial: firstAvoid, Max: maxAvoid, Multiplier: 2, Jitter: 0.1}
-	if s := c.leader.backoffs[addr]; !c.avoidedLocked(addr) {
-		until := time.Now().Add(avoid.Delay(s.failures))
-		c.leader.backoffs[addr] = addressBackoff{failures: s.failures + 1, until: until}
+	if l, err := c.linkLocked(addr, 0); err == nil && l.state() <= linkUnused && !l.avoided {
+		c.leader.addr = addr
 	}
 }

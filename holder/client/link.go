@@ -1,110 +1,260 @@
 package client
 
 import (
+	"context"
 	"time"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/status"
+
+	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/internal/rpc/callstream"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
-// redialInterval is the average time between a client's redials; see redialAfterLocked.
-const redialInterval = 500 * time.Millisecond
+const (
+	// connectTimeout is generous, because calls use other nodes meanwhile, and starting over costs a busy node more.
+	connectTimeout = 20 * time.Second
 
-// link is a connection for short calls, as opposed to the long ones that wait for a key or watch. The mutex of conns
-// guards the mutable fields.
-//
-// Each address has one current link. Behind a load balancer or a DNS name, that link may be stuck with a failed node,
-// while a new connection would reach a healthy one. So the client replaces links that do not work:
-//
-//  1. An attempt on the link fails or is overdue. The link is now "suspected".
-//  2. If it stays suspected for a while, a call "redials": it makes an attempt on a new link to the same address.
-//  3. If the new link works, it becomes the current one. Otherwise it is closed when that attempt ends.
+	// A connection carries a limited number of calls at a time: 1,000 to a node, but often only 100 to a reverse
+	// proxy. Polls and watches last long, and must leave room for renewals. So the first link to an address takes only
+	// sharedLongCalls of them, and each further link takes maxLongCalls.
+	sharedLongCalls = 64
+	maxLongCalls    = 400
+)
+
+// link is one connection to an address. It never reconnects by itself, because that would bypass the budget. A broken
+// link is replaced instead, which also repeats the DNS lookup. The mutex of conns guards the mutable fields.
 type link struct {
 	addr    string
 	channel *channel         // the gRPC connection
 	conn    *callstream.Conn // sends calls over channel
 
-	attempts        int       // in progress
-	suspected       bool      // an attempt has failed or was overdue, and none has reached the leader since
-	redialWaitBegan time.Time // when it became suspected, or was last redialed
-	// silent means that the link seems dead, not just slow. Either it left a call unanswered that another link then
-	// served, or it failed a health check in silence.go.
-	silent bool
+	dialedAt            time.Time // zero until its first use
+	attempts, longCalls int       // in progress
+	authenticated       bool      // it has carried a request, after which a node with a policy trusts it
+	probing             bool      // a health check is in progress
+	failing             bool      // an attempt has failed or was overdue, and none has reached the leader since
+	// avoided means that the node has not responded to an attempt, and no hint should lead back to it for now. A proxy
+	// in front of a dead node is not silent. A response or the next pass of standingLoop clears it.
+	avoided bool
+	// silentAt is how many bytes had arrived when a response was last overdue, or -1.
+	silentAt int64
+	dropped  bool // see [conns.dropSilentLocked]
+	retired  bool // it takes no new calls
 }
 
-func (l *link) markHealthy() {
-	l.suspected = false
-	l.silent = false
+// linkState says how promising a link is for an attempt, the best first.
+type linkState uint8
+
+const (
+	linkReady linkState = iota
+	linkUnused
+	linkConnecting
+	linkSilent // a response is overdue, and nothing has arrived since
+	linkBroken
+)
+
+func (l *link) state() linkState {
+	if l.dialedAt.IsZero() {
+		return linkUnused
+	}
+	wasConnected := l.channel.hasSocket()
+	grpcState := l.channel.GetState()
+	closedByPeer := wasConnected && grpcState == connectivity.Idle
+	switch {
+	case l.dropped || closedByPeer || grpcState == connectivity.TransientFailure || l.dialTimedOut():
+		return linkBroken
+	case l.silentAt == l.channel.bytesReceived():
+		return linkSilent
+	case grpcState == connectivity.Ready:
+		return linkReady
+	default:
+		return linkConnecting
+	}
 }
 
-// linkLocked returns the current link to addr, and creates it if there is none.
-func (c *conns) linkLocked(addr string) (*link, error) {
+func (l *link) isEstablished() bool { return l.channel.GetState() == connectivity.Ready }
+
+func (l *link) isDialing() bool { return l.channel.GetState() == connectivity.Connecting }
+
+func (l *link) dialTimedOut() bool { return l.isDialing() && time.Since(l.dialedAt) >= connectTimeout }
+
+// dial starts to connect, if l is unused.
+func (l *link) dial() {
+	if l.dialedAt.IsZero() {
+		l.dialedAt = time.Now()
+		l.channel.Connect()
+	}
+}
+
+// awaitDialBriefly waits until the dial of l has ended, but only as long as a node normally takes to respond.
+func (c *conns) awaitDialBriefly(ctx context.Context, l *link) (ended bool) {
+	if !l.isDialing() {
+		return true
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.hedges.delay(ctx, slowHedgeDelay))
+	defer cancel()
+	return l.channel.WaitForStateChange(ctx, connectivity.Connecting)
+}
+
+// linkLocked returns the link to addr with that index, and creates it if it is the next. Short calls use index 0.
+func (c *conns) linkLocked(addr string, index int) (*link, error) {
 	if c.closed {
 		return nil, errClientClosed
 	}
-	if l, ok := c.currentLinks[addr]; ok {
-		return l, nil
+	if index == len(c.current[addr]) {
+		l, err := c.newLinkLocked(addr)
+		if err != nil {
+			return nil, err
+		}
+		c.current[addr] = append(c.current[addr], l)
 	}
-	l, err := c.newLinkLocked(addr)
-	if err == nil {
-		c.currentLinks[addr] = l
-	}
-	return l, err
+	return c.current[addr][index], nil
 }
 
 func (c *conns) newLinkLocked(addr string) (*link, error) {
-	conn, err := c.dialer.connect(addr)
+	if c.closed {
+		return nil, errClientClosed
+	}
+	ch, err := c.dialer.connect(addr)
 	if err != nil {
 		return nil, err
 	}
-	l := &link{addr: addr, channel: conn, conn: callstream.Over(conn.ClientConn)}
+	l := &link{addr: addr, channel: ch, conn: callstream.Over(ch.ClientConn), silentAt: -1}
 	c.links[l] = struct{}{}
 	return l, nil
 }
 
-// release ends one attempt on l.
-func (c *conns) release(l *link) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	l.attempts--
+// stateLocked returns the state of the link for short calls to addr.
+func (c *conns) stateLocked(addr string) linkState {
+	if len(c.current[addr]) == 0 {
+		return linkUnused
+	}
+	return c.current[addr][0].state()
+}
+
+// connectLocked returns the link to addr with that index, after dialing it if it was unused or broken.
+func (c *conns) connectLocked(addr string, index int) (*link, error) {
+	l, err := c.linkLocked(addr, index)
+	if err != nil {
+		return nil, err
+	}
+	if l.state() == linkBroken {
+		l, err = c.newLinkLocked(addr)
+		if err != nil {
+			return nil, err
+		}
+		c.replaceLocked(index, l)
+	}
+	l.dial()
+	return l, nil
+}
+
+// replaceLocked makes l the link to its address with that index.
+func (c *conns) replaceLocked(index int, l *link) {
+	c.retireLocked(c.current[l.addr][index])
+	c.current[l.addr][index] = l
+}
+
+func (c *conns) retireLocked(l *link) {
+	l.retired = true
 	c.closeUnusedLocked(l)
 }
 
-// closeUnusedLocked closes l if it is neither current nor in use.
+// closeUnusedLocked closes a retired link once no call can get a response on it.
 func (c *conns) closeUnusedLocked(l *link) {
-	if l.attempts == 0 && !c.closed && c.currentLinks[l.addr] != l {
+	if _, open := c.links[l]; !open || !l.retired {
+		return
+	}
+	// A connection that slowly uploads a large request looks dropped too, so attempts may still finish on it.
+	inUse := l.attempts > 0 || (l.longCalls > 0 && !l.dropped)
+	if !inUse || l.dialTimedOut() {
 		delete(c.links, l)
 		c.background.Go(func() { _ = l.conn.Close() }) // it can block on a dead peer
 	}
 }
 
-// markSuspected records that an attempt on l has failed or is overdue.
-func (c *conns) markSuspected(l *link) {
+// payment is what a request has drawn from the budget.
+type payment struct {
+	priority retry.Priority // if it has no token, but needs one for a dial
+	paid     bool           // it has a token, which also covers a dial
+}
+
+// use is one request's claim on a link. Pass it to [conns.release] afterward.
+type use struct {
+	*link
+	payment
+	long bool                     // a poll, a watch or a backup
+	via  grpc.ClientConnInterface // where to send the request
+}
+
+// useLocked claims the link to addr with that index. Replacing a broken link costs a token. Without one, the request
+// fails without reaching the network.
+func (c *conns) useLocked(addr string, index int, p payment) (use, error) {
+	l, err := c.linkLocked(addr, index)
+	if err != nil {
+		return use{}, err
+	}
+	if l.state() == linkBroken && !p.paid {
+		p.paid = c.budget.TryTake(p.priority)
+		if !p.paid {
+			return use{link: l, payment: p, via: brokenConn{l.channel}}, nil
+		}
+	}
+	l, err = c.connectLocked(addr, index)
+	if err != nil {
+		return use{}, err
+	}
+	return use{link: l, payment: p, via: l.conn}, nil
+}
+
+// useLong claims a link to addr for a long call.
+func (c *conns) useLong(addr string, p payment) (use, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.checkNodesLocked() // looks for dead connections in the background
-	if !l.suspected {
-		l.suspected = true
-		l.redialWaitBegan = time.Now()
+	index, limit := 0, sharedLongCalls
+	for index < len(c.current[addr]) && c.current[addr][index].longCalls >= limit {
+		index, limit = index+1, maxLongCalls
 	}
-}
-
-// redialAfterLocked returns the minimum time between redials of one address. It grows with the number of
-// addresses, to 1.5 s for three, so that the total rate stays the same.
-func (c *conns) redialAfterLocked() time.Duration {
-	return redialInterval * time.Duration(len(c.addressesLocked()))
-}
-
-// redialLocked returns a new link to the address of l, and delays the next redial.
-func (c *conns) redialLocked(l *link) (*link, error) {
-	l.redialWaitBegan = time.Now()
-	return c.newLinkLocked(l.addr)
-}
-
-// replaceSuspectedLocked makes working the current link to its address, if the current one is suspected.
-func (c *conns) replaceSuspectedLocked(working *link) {
-	old := c.currentLinks[working.addr]
-	if old != nil && old != working && old.suspected {
-		c.currentLinks[working.addr] = working
-		c.closeUnusedLocked(old)
+	u, err := c.useLocked(addr, index, p)
+	if err == nil {
+		u.long = true
+		u.longCalls++
 	}
+	return u, err
+}
+
+func (c *conns) release(u use) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if u.long {
+		u.longCalls--
+	} else {
+		u.attempts--
+	}
+	c.closeUnusedLocked(u.link)
+}
+
+// brokenConn fails every call without dialing. After a failed dial, gRPC does that itself, and gives the reason.
+type brokenConn struct{ *channel }
+
+var errDisconnected = wire.Unsent(status.Error(codes.Unavailable, "the connection was lost"))
+
+func (b brokenConn) Invoke(ctx context.Context, method string, request, response any, o ...grpc.CallOption) error {
+	if b.GetState() != connectivity.TransientFailure {
+		return errDisconnected
+	}
+	return b.channel.Invoke(ctx, method, request, response, o...)
+}
+
+func (b brokenConn) NewStream(
+	ctx context.Context, desc *grpc.StreamDesc, method string, o ...grpc.CallOption,
+) (grpc.ClientStream, error) {
+	if b.GetState() != connectivity.TransientFailure {
+		return nil, errDisconnected
+	}
+	return b.channel.NewStream(ctx, desc, method, o...)
 }

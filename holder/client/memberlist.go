@@ -45,6 +45,17 @@ func (l *memberList) replace(endpoints []string, members []*leasepb.Member) {
 	l.addrs = known
 }
 
+// isOwnAddress reports whether exactly one member advertises addr, which is then no load balancer.
+func (l *memberList) isOwnAddress(addr string) bool {
+	members := 0
+	for _, advertised := range l.addrByID {
+		if advertised == addr {
+			members++
+		}
+	}
+	return members == 1
+}
+
 // moveToBack makes the address of a member the last choice.
 func (l *memberList) moveToBack(id string) {
 	if i := slices.Index(l.addrs, l.addrByID[id]); i >= 0 {

@@ -62,33 +62,28 @@ func TestRejectedAcquiresBackOffTogether(t *testing.T) {
 	}
 }
 
-// Slow reads and batches use up their hedge budgets. All leases depend on the session's renewal, so that must still be
-// hedged, after its own delay of 500 ms.
-func TestRenewSessionHasItsOwnHedgeDelayAndBudget(t *testing.T) {
+// Hundreds of calls queue for tokens. All leases depend on the session's renewal, so its retry must not wait for them.
+func TestRenewalsGetTheBudgetFirst(t *testing.T) {
 	withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
 		opened, err := c.OpenSession(t.Context(), lease.OpenSessionRequest{Owner: "o", TTL: time.Minute})
 		require.NoError(t, err)
-		delayResponses(3*time.Second, nodes...)
+		rejectWith(lease.ErrUnavailable, nodes...)
 		var calls sync.WaitGroup
 		defer calls.Wait()
-
-		for range 20 { // these spend their budgets
-			calls.Go(func() { _, _ = c.Get(t.Context(), lease.GetRequest{Key: "k"}) })
-			calls.Go(func() { _, _ = c.BatchRenew(t.Context(), nil) })
+		for range 300 {
+			calls.Go(func() { timeGet(t, c) })
 		}
-		time.Sleep(510 * time.Millisecond)
+		time.Sleep(10 * time.Second)
 
-		// Only the first node stays slow, so the hedge succeeds, and SentAt shows when it was sent.
-		delayResponses(0, nodes[1:]...)
-		clock := lease.NewSystemClock()
-		began := clock.Monotonic()
-		renewed, err := c.RenewSession(t.Context(), lease.RenewSessionRequest{
-			Session: opened.Session.ID,
-			Owner:   "o",
-			Clock:   clock,
+		// The first attempt fails, and the retry succeeds.
+		began := time.Now()
+		_, err = c.RenewSession(t.Context(), lease.RenewSessionRequest{
+			Session:   opened.Session.ID,
+			Owner:     "o",
+			OnAttempt: func(error) { delayResponses(0, nodes...) },
 		})
 		require.NoError(t, err)
-		require.Equal(t, 500*time.Millisecond, renewed.SentAt-began, "send time of the hedge")
+		require.Less(t, time.Since(began), 500*time.Millisecond)
 	})
 }
 
@@ -113,7 +108,7 @@ func TestFullBatchIsRarelyRepeated(t *testing.T) {
 	}{
 		"busy": {
 			fault:       func(nodes []*backend) { delayResponses(3*time.Second, nodes...) },
-			maxAttempts: 2,
+			maxAttempts: 3, // one for each node
 			maxDuration: 3 * time.Second,
 		},
 		"frozen": {
@@ -123,7 +118,7 @@ func TestFullBatchIsRarelyRepeated(t *testing.T) {
 		},
 		"unavailable": {
 			fault:       func(nodes []*backend) { rejectWith(lease.ErrUnavailable, nodes...) },
-			maxAttempts: 23,
+			maxAttempts: 26,
 			maxDuration: 4 * time.Second, // the call's timeout
 			wantErr:     true,
 		},

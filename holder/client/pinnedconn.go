@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/internal/rpc/callstream"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
@@ -62,12 +63,15 @@ func (c *conns) refreshPin(ctx context.Context) {
 	defer cancel()
 	var checks sync.WaitGroup
 	for _, addr := range c.addresses() {
-		if conn, err := c.longConn(addr); err == nil {
-			checks.Go(func() {
-				defer c.releaseLongConn(conn)
-				probe(ctx, c.pinned(conn))
-			})
-		}
+		checks.Go(func() {
+			if !c.budget.Take(ctx, retry.Normal) {
+				return
+			}
+			if u, err := c.useLong(addr, payment{paid: true}); err == nil {
+				defer c.release(u)
+				probe(ctx, c.pinned(u.via))
+			}
+		})
 	}
 	checks.Wait()
 }

@@ -23,7 +23,7 @@ const (
 // poll is one request of a [wait]: an acquire that the leader keeps in the key's queue for a limited time.
 type poll struct {
 	number int // counts the polls of a wait, from 1
-	conn   *longConn
+	conn   use
 	length time.Duration // how long the poll may stay in the queue
 	began  time.Time
 }
@@ -62,9 +62,10 @@ func (e pollEvent) reportsHeldOnTime() bool {
 // runPoll connects, sends a poll and delivers its events.
 func (w *wait) runPoll(ctx context.Context, p poll, request *leasepb.AcquireRequest, timeout time.Duration) {
 	conns := w.client.conns
-	dialEnded := conns.awaitDialBriefly(ctx, p.conn)
-	if !dialEnded {
-		w.failSlowDial(ctx, p)
+	dialEnded := conns.awaitDialBriefly(ctx, p.conn.link)
+	if !dialEnded { // the wait tries another node, while gRPC keeps connecting
+		conns.noteOverdue(p.conn.link)
+		w.recordAndDeliver(ctx, pollEvent{poll: p, kind: pollEnded, grpcErr: wire.Unsent(errOverdue)})
 		return
 	}
 
@@ -73,7 +74,7 @@ func (w *wait) runPoll(ctx context.Context, p poll, request *leasepb.AcquireRequ
 	defer cancel()
 
 	e := pollEvent{poll: p, sentAt: w.clock.Monotonic()}
-	leaseService := leasepb.NewLeaseServiceClient(conns.pinned(p.conn)) // pinned requests name the expected cluster
+	leaseService := leasepb.NewLeaseServiceClient(conns.pinned(p.conn.via)) // pinned requests name the expected cluster
 	e.resp, e.grpcErr = leaseService.Acquire(pollCtx, request)
 	wasOverdue := stopOverdueTimer()
 	if wasOverdue {
@@ -84,13 +85,6 @@ func (w *wait) runPoll(ctx context.Context, p poll, request *leasepb.AcquireRequ
 	w.recordAndDeliver(ctx, e)
 }
 
-// failSlowDial ends a poll whose connection takes longer to open than a node normally needs to respond, so that the
-// wait tries another node. If the dial succeeds after all, later polls can use the connection.
-func (w *wait) failSlowDial(ctx context.Context, p poll) {
-	w.recordAndDeliver(ctx, pollEvent{poll: p, kind: pollEnded, grpcErr: wire.Unsent(errOverdue)})
-	w.client.conns.reinstateOnceConnected(ctx, p.conn)
-}
-
 // deliverLateResult delivers the second event of a poll that was overdue, and has now ended.
 func (w *wait) deliverLateResult(ctx context.Context, e pollEvent) {
 	if retry.Unserved(wire.FromCall(e.grpcErr, wire.Mutates)) { // neither a grant nor a rejection
@@ -99,11 +93,9 @@ func (w *wait) deliverLateResult(ctx context.Context, e pollEvent) {
 		return
 	}
 
-	// The node was only slow. Use its connection again, and let later polls allow for its latency.
-	conns := w.client.conns
-	conns.reinstate(e.conn)
+	// The node was only slow. Let later polls allow for its latency.
 	latency := time.Since(e.began) - e.length
-	conns.hedges.observe(latency)
+	w.client.conns.hedges.observe(latency)
 	e.kind = pollServedLate
 	w.recordAndDeliver(ctx, e)
 }
@@ -115,6 +107,7 @@ func (w *wait) startOverdueTimer(ctx context.Context, p poll) (stop func() (fire
 	toleratedLatency := w.client.conns.hedges.delay(ctx, slowHedgeDelay) // based on recent responses
 	timer := time.AfterFunc(p.length+toleratedLatency, func() {
 		defer close(delivered)
+		w.client.conns.noteOverdue(p.conn.link)
 		w.recordAndDeliver(ctx, pollEvent{poll: p, kind: pollOverdue, grpcErr: errOverdue})
 	})
 	return func() bool {
@@ -134,7 +127,6 @@ func (w *wait) recordAndDeliver(ctx context.Context, e pollEvent) {
 	if unserved {
 		e.unservedErr = w.rpc().explain(conns, e.conn.addr, e.grpcErr)
 		w.outcome.noteUnserved(e.unservedErr)
-		conns.retireIfOld(e.conn) // so that later polls open another connection
 	}
 	w.deliver(ctx, e)
 }

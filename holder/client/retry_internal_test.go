@@ -4,10 +4,8 @@ import (
 	"context"
 	"errors"
 	"testing"
-	"time"
 
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -45,26 +43,4 @@ func TestLastErrorKeepsMostInformative(t *testing.T) {
 			t.Errorf("%s: last error = %v, want %v", name, last.err, c.want)
 		}
 	}
-}
-
-// The client avoids an address after a failure, for a time that doubles with each further failure. Here 16 calls fail
-// together, in three rounds. The time must double once per round, not once per call.
-func TestConcurrentFailuresIncreaseBackoffOnce(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		c := &conns{endpoints: []string{"a", "b"}, leader: newLeaderSearch()}
-		for _, want := range []time.Duration{firstAvoid, 2 * firstAvoid, 4 * firstAvoid} {
-			for range 16 {
-				c.noteFailure("a", errors.New("connection reset"))
-			}
-			jitter := want / 10
-			time.Sleep(want - jitter - time.Millisecond)
-			if !c.avoidedLocked("a") {
-				t.Errorf("not avoided for %v", want)
-			}
-			time.Sleep(jitter + time.Millisecond)
-			if c.avoidedLocked("a") {
-				t.Errorf("avoided for more than %v", want)
-			}
-		}
-	})
 }

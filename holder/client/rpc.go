@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -37,11 +38,7 @@ type rpc[R any] struct {
 	// Where and when attempts are sent.
 	targets func() []string // the addresses to try, in order, instead of the leader
 	class   callClass       // decides when an attempt counts as slow
-
-	// weight is how expensive the call is to repeat. It is 0 except for a batch of renewals, where it is the batch's
-	// size divided by renewalsPerWeight (125). So a batch of 1,000 has a weight of 8: a hedge costs 9 tokens instead
-	// of 1, and its retries skip the 16 shortest delays.
-	weight int
+	renews  bool            // it keeps leases alive, so it gets the budget first
 
 	// The clocks to read when an attempt is sent. A holder computes its deadline from that time, [lease.Result.SentAt].
 	clock    lease.Clock
@@ -49,7 +46,7 @@ type rpc[R any] struct {
 
 	// How attempts that fail or get no response are reported.
 	onAttempt func(error) // optional
-	quiet     bool        // do not report them, even to the client's log
+	quiet     bool        // nobody waits for the call: do not report them, and retry only with spare tokens
 
 	// unknownErr is the error of the latest attempt that may have been applied, or nil. [call] starts from it, and
 	// updates it. That matters to [Client.acquire], which can run one rpc again with a new request ID, or continue a
@@ -57,11 +54,16 @@ type rpc[R any] struct {
 	unknownErr error
 }
 
-// hedgeCost returns how many tokens a hedge takes from the token bucket that limits the client's hedges.
-func (r *rpc[R]) hedgeCost() float64 { return float64(1 + r.weight) }
-
-// firstBackoffStep returns how many of the shortest retry delays to skip, so that a large batch is retried slowly.
-func (r *rpc[R]) firstBackoffStep() int { return 2 * r.weight }
+func (r *rpc[R]) priority() retry.Priority {
+	switch {
+	case r.renews:
+		return retry.Urgent
+	case r.quiet:
+		return retry.Spare
+	default:
+		return retry.Normal
+	}
+}
 
 func (r *rpc[R]) toLeader() bool { return r.targets == nil }
 
@@ -79,6 +81,14 @@ func (r *rpc[R]) hedgeFloor() time.Duration {
 
 func operationOf(op lease.Op, key string) wire.OperationName {
 	return wire.OperationName{Name: op.String(), Key: key}
+}
+
+// named adds the call's operation to err, if it has one.
+func (r *rpc[R]) named(err error) error {
+	if r.operation == nil {
+		return err
+	}
+	return fmt.Errorf("%s: %w", r.operation, err)
 }
 
 // malformed wraps an error from decoding a response, or returns nil for nil. A mutation may have been applied although

@@ -41,6 +41,7 @@ func (c *Client) RenewSession(ctx context.Context, req lease.RenewSessionRequest
 func (c *Client) mutateSession(ctx context.Context, r *rpc[*leasepb.SessionResponse]) (lease.SessionResult, error) {
 	r.effect = wire.Mutates
 	r.class = sessionCall
+	r.renews = true
 	reply, err := callTimed(ctx, c.conns, r)
 	if err != nil {
 		return lease.SessionResult{}, err

@@ -74,10 +74,8 @@ func TestSilentConnectionsAreReplacedTogether(t *testing.T) {
 			require.NoError(t, err)
 			defer func() { _ = c.Close() }()
 
-			// Open connections to several endpoints: when a read is slow, the client sends it to other endpoints too.
-			delayResponses(time.Second, node)
-			timeGet(t, c)
-			delayResponses(0, node)
+			mustAcquire(t, c, lease.AcquireRequest{Key: "other", Owner: "first", TTL: time.Second})
+			time.Sleep(settled) // the client has connected to all endpoints
 
 			// Start an acquire that has to wait.
 			mustAcquire(t, c, lease.AcquireRequest{Key: "k", Owner: "first", TTL: 2 * time.Second})
@@ -115,7 +113,7 @@ func TestSilentConnectionsAreReplacedTogether(t *testing.T) {
 
 // On each new stream, the node sends one update immediately, and the next after 10 s. A watch tests its connection
 // after 5 s of silence. If the connection works, the watch keeps waiting, and its second update arrives at 10 s. If the
-// connection was dropped, the watch opens a new stream, whose first update arrives at about 6 s.
+// connection was dropped, the watch opens a new stream, whose first update arrives within 6 s.
 func TestWatchLeavesADroppedConnectionButNotASlowNode(t *testing.T) {
 	const slow = 10 * time.Second
 	for _, tc := range []struct {
@@ -123,7 +121,7 @@ func TestWatchLeavesADroppedConnectionButNotASlowNode(t *testing.T) {
 		want    time.Duration // until the second update
 	}{
 		{dropped: false, want: slow},
-		{dropped: true, want: 6 * time.Second},
+		{dropped: true, want: 5500 * time.Millisecond},
 	} {
 		bubble.Test(t, func(t *testing.T) {
 			l := bufconn.Listen(1 << 16)

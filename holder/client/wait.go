@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
 
@@ -55,7 +56,7 @@ func (c *Client) newWait(a acquireCall) *wait {
 		events:      make(chan pollEvent),
 		polls:       pollLedger{firstOfID: 1},
 		outcome:     waitOutcome{operation: operationOf(lease.OpAcquire, a.req.Key)},
-		schedule:    newPollSchedule(c.conns),
+		schedule:    pollSchedule{beginsQuickPair: true},
 	}
 	if w.clock == nil {
 		w.clock = c.conns.clock
@@ -70,9 +71,9 @@ func (c *Client) acquireWaiting(ctx context.Context, a acquireCall) (lease.Resul
 	}
 	w := c.newWait(a)
 
-	c.conns.waits.Add(1) // the more waits are in progress, the longer each backs off after a failure
+	c.conns.longRunning.Add(1)
 	end := w.runPolls(ctx)
-	c.conns.waits.Add(-1)
+	c.conns.longRunning.Add(-1)
 	result, err := w.conclude(ctx, end)
 	if err == nil && a.req.Clock == nil {
 		// result.Remaining counts from result.SentAt, a reading of w.clock. A caller that has supplied no clock cannot
@@ -122,7 +123,15 @@ func (w *wait) finalAcquire(ctx context.Context) (lease.Result, error) {
 	req.Wait = 0
 	req.Waited = 0
 	req.Clock = w.clock
-	return w.client.acquire(ctx, acquireCall{req: req, generatedID: w.generatedID, unknownErr: w.outcome.unknownErr})
+	if w.outcome.latest == resultFailed {
+		ctx = retry.For(ctx, retry.Recovery)
+	}
+	call := acquireCall{req: req, generatedID: w.generatedID, unknownErr: w.outcome.unknownErr}
+	result, err := w.client.acquire(ctx, call)
+	if errors.Is(err, errBackingOff) { // the polls have the better explanation
+		return result, w.outcome.canceled(ctx, 0)
+	}
+	return result, err
 }
 
 // runPolls sends polls until one is granted or the wait is over. It then cancels the open polls, and joins their
@@ -142,14 +151,19 @@ func (w *wait) runPolls(ctx context.Context) waitStatus {
 	defer cancelPolls()
 	w.schedule.timer = time.NewTimer(0)
 	defer w.schedule.timer.Stop()
+	defer w.schedule.cancelTicket()
+	w.schedule.nextIsFree = retry.PurposeOf(ctx) == retry.First
 
 	status := waitStatus{phase: waitPolling}
 	for status.phase == waitPolling {
 		select {
 		case <-w.schedule.timer.C:
-			status = w.sendDuePoll(ctx)
+			status = w.sendDuePoll(ctx, payment{priority: retry.Normal})
+		case <-w.schedule.ticket.Granted():
+			w.schedule.ticket = nil
+			status = w.sendDuePoll(ctx, payment{paid: true})
 		case e := <-w.events:
-			status = w.handleEvent(ctx, e)
+			status = w.handleEvent(e)
 		case <-ctx.Done():
 			status = waitStatus{phase: waitCanceled}
 		}
@@ -159,8 +173,8 @@ func (w *wait) runPolls(ctx context.Context) waitStatus {
 
 // handleEvent handles the result of a poll, or the news that a poll is "overdue": its response is so late that the wait
 // counts it as failed. An overdue poll stays open, and causes a second event when it ends.
-func (w *wait) handleEvent(ctx context.Context, e pollEvent) waitStatus {
-	w.schedule.budget.noteResult(e)
+func (w *wait) handleEvent(e pollEvent) waitStatus {
+	w.updateConfirmation(e)
 	w.polls.noteEvent(e.kind)
 	switch {
 	case e.kind == pollFailedLate: // it already counted as failed when it became overdue
@@ -171,7 +185,7 @@ func (w *wait) handleEvent(ctx context.Context, e pollEvent) waitStatus {
 		result, err := w.handleGrant(e)
 		return waitStatus{phase: waitDecided, result: result, err: err}
 	default:
-		return w.handleFailure(ctx, e)
+		return w.handleFailure(e)
 	}
 }
 
@@ -190,8 +204,8 @@ func (w *wait) statusWithoutGrant() waitStatus {
 
 // sendPoll starts a goroutine for the next poll, which the leader may keep in the queue for the given length of time.
 // The outcome arrives on w.events, even if connecting fails.
-func (w *wait) sendPoll(ctx context.Context, length time.Duration) error {
-	conn, err := w.client.conns.pickForPoll()
+func (w *wait) sendPoll(ctx context.Context, length time.Duration, pay payment) error {
+	conn, err := w.client.conns.useLong(w.client.conns.pick(pay), pay)
 	if err != nil {
 		return err
 	}
@@ -205,18 +219,18 @@ func (w *wait) sendPoll(ctx context.Context, length time.Duration) error {
 	waited := min(now.Sub(w.began), lease.MaxWait)
 	request, err := wire.PollToProto(lease.Poll{Mutation: m, Wait: length, Waited: waited})
 	if err != nil {
-		w.client.conns.releaseLongConn(conn)
+		w.client.conns.release(conn)
 		return err
 	}
 
 	number := w.polls.add(conn.addr)
 	p := poll{number: number, conn: conn, length: length, began: time.Now()}
-	w.schedule.budget.noteSent(p)
+	w.schedule.hasPaid = w.schedule.hasPaid || conn.paid
 	// The response is due when the poll's length is over. Allow about one TTL more: after that, a granted lease would
 	// have expired on arrival.
 	timeout := length + min(max(m.TTL, minPollTimeout), maxPollTimeout)
 	w.goroutines.Go(func() {
-		defer w.client.conns.releaseLongConn(conn)
+		defer w.client.conns.release(conn)
 		w.runPoll(ctx, p, request, timeout)
 	})
 	return nil
@@ -229,8 +243,9 @@ func (w *wait) wasKeptOutOfQueue() bool {
 
 // handleGrant returns the lease that the poll e was granted.
 func (w *wait) handleGrant(e pollEvent) (lease.Result, error) {
-	w.noteAdmitted()
-	w.client.conns.noteResponse(e.conn.addr, wire.LeaderFromProto(e.resp.GetLeader()))
+	w.client.conns.standing.Store(true)
+	w.client.conns.reward(e.conn.payment)
+	w.client.conns.noteResponse(e.conn.link, wire.LeaderFromProto(e.resp.GetLeader()))
 	result, err := wire.ResultFromProto(e.resp)
 	if err != nil {
 		return result, w.rpc().malformed(err)

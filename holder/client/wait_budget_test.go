@@ -19,7 +19,7 @@ import (
 )
 
 // An acquire that waits for a key sends a series of long requests, or "polls". A poll that duplicates a slow one costs
-// a token from the client's budget of 10 for such extra attempts. These tests check that the budget limits the load,
+// a token from the client's budget. These tests check that the budget limits the load,
 // but never keeps a wait from making progress.
 //
 // The nodes are the fakes of backend_test.go, and nodes[0] is the leader. A node's fault function intercepts each call,
@@ -58,7 +58,7 @@ func TestWaitsDoNotMultiplyABacklog(t *testing.T) {
 				}
 			}
 			waitForFreeKeys(t, c)
-			assert.LessOrEqual(t, totalCalls(nodes), manyWaits+30, "polls at %d nodes", size)
+			assert.LessOrEqual(t, totalCalls(nodes), manyWaits+40, "polls at %d nodes", size)
 		})
 	}
 }
@@ -70,7 +70,7 @@ func freezeLeader(nodes []*backend) {
 	next.set(func() { next.leader = wire.Leader{ID: next.id, APIAddr: next.addr} })
 }
 
-// The first node fails in one of three ways. All 100 waits must move to the second, although there are only 10 tokens.
+// The first node fails in one of three ways. All 100 waits must move to the second, although there are only 16 tokens.
 func TestWaitsFailOverWithAnEmptyBudget(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 2, liveStore(t))
@@ -121,7 +121,7 @@ func TestWaitsStayQueuedWithAnEmptyBudget(t *testing.T) {
 }
 
 // A wait sends its second poll right after the first, which then returns with the key's owner. That costs a token,
-// which the response refunds. Without the refund, only the first ten of these waits would learn the owner promptly.
+// which the response earns back. Otherwise only the first few of these waits would learn the owner promptly.
 func TestWaitsThatAreQueuedReturnTheirTokens(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		_, c := startInBubble(t, 1, liveStore(t))

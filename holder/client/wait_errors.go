@@ -1,7 +1,6 @@
 package client
 
 import (
-	"context"
 	"crypto/rand"
 	"errors"
 	"time"
@@ -62,7 +61,7 @@ func (w *wait) classify(p poll, err error) pollVerdict {
 
 // handleFailure handles a poll that was not granted. A verdictRejected ends the wait. After any other verdict, it
 // schedules the next poll.
-func (w *wait) handleFailure(ctx context.Context, e pollEvent) waitStatus {
+func (w *wait) handleFailure(e pollEvent) waitStatus {
 	err := w.rpc().explain(w.client.conns, e.conn.addr, e.grpcErr) // the gRPC error, translated for the caller
 
 	if e.unservedErr != nil { // the node was unavailable, or did not respond
@@ -79,7 +78,7 @@ func (w *wait) handleFailure(ctx context.Context, e pollEvent) waitStatus {
 		w.outcome.noteFailed(e.number, verdict, err)
 		w.recoverFrom(e, verdict, err)
 	}
-	w.scheduleNext(ctx, e)
+	w.scheduleNext(e)
 	return w.statusWithoutGrant()
 }
 
@@ -90,11 +89,12 @@ func (w *wait) recoverFrom(e pollEvent, verdict pollVerdict, err error) {
 		w.req.RequestID = rand.Text() // the cluster grants a key only once per ID
 		w.polls.beginNewID()
 	case verdictThrottled, verdictRestoring:
+		w.client.conns.noteResponse(e.conn.link, wire.LeaderOf(e.grpcErr))
 		w.notify(err)
 	case verdictOverQuota: // more polls are pointless, but a poll in flight may still be granted
 		w.stopSending()
 	case verdictUnknown, verdictUnavailable:
-		w.client.conns.noteFailure(e.conn.addr, e.grpcErr) // steers the next poll to another node
+		w.client.conns.noteFailure(e.conn.link, e.grpcErr) // steers the next poll to another node
 	}
 }
 
@@ -105,8 +105,8 @@ func (w *wait) stopSending() { w.endsAt = time.Now() }
 // handleHeld handles the normal result of a poll: another owner still holds the key.
 func (w *wait) handleHeld(e pollEvent, err error) {
 	held, _ := errors.AsType[*lease.HeldError](err)
-	w.client.conns.noteResponse(e.conn.addr, wire.LeaderOf(e.grpcErr))
-	w.noteAdmitted() // the cluster took this poll, so any overload is easing
+	w.client.conns.noteResponse(e.conn.link, wire.LeaderOf(e.grpcErr))
+	w.client.conns.standing.Store(true)
 	w.outcome.noteHeld(e.number, held)
 	w.notify(held)
 }
@@ -115,7 +115,7 @@ func (w *wait) handleHeld(e pollEvent, err error) {
 // queue, another of its polls may still be granted there. The error then says that the outcome is unknown, because err
 // would claim that nothing was applied.
 func (w *wait) handleRejection(e pollEvent, err error) error {
-	w.client.conns.noteResponse(e.conn.addr, wire.LeaderOf(e.grpcErr))
+	w.client.conns.noteResponse(e.conn.link, wire.LeaderOf(e.grpcErr))
 	if w.outcome.wasQueued() {
 		w.outcome.noteAbandoned(w.polls.inFlight) // sets unknownErr if any poll is in flight
 	}

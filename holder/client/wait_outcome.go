@@ -28,7 +28,6 @@ type waitOutcome struct {
 	operation wire.OperationName
 
 	latest          pollResult
-	failures        int              // how many polls have failed since the latest resultHeld, for the backoff
 	lastHeldErr     *lease.HeldError // of the latest resultHeld, or nil
 	lastThrottleErr error            // of the latest resultThrottled, or nil
 
@@ -63,12 +62,10 @@ func (o *waitOutcome) noteFailed(pollNumber int, verdict pollVerdict, err error)
 	default:
 		o.latest = resultFailed
 	}
-	o.failures++
 }
 
 func (o *waitOutcome) noteHeld(pollNumber int, held *lease.HeldError) {
 	o.lastHeldErr = held
-	o.failures = 0
 	o.latest = resultHeld
 	// If an earlier poll had been granted, this one would have returned that grant. So "held" for poll 5 settles a
 	// lost response to poll 4, but says nothing about poll 6.

@@ -22,6 +22,9 @@ import (
 //
 // One timer says when the next poll is due. sendDuePoll sets it for this normal rhythm, and scheduleNext changes it if
 // a poll ends unexpectedly.
+//
+// A wait is "confirmed" while its latest poll has returned "held" on time. Its polls are then scheduled traffic, and
+// free. Any other poll but the first costs a token, so that many waits cannot pile polls onto a slow cluster.
 
 const (
 	// secondPollAfter is the time between the polls of a quick pair.
@@ -31,28 +34,47 @@ const (
 	firstPollWait = 250 * time.Millisecond
 	// minPoll is the shortest poll that is worth sending. With less time left, the wait is over.
 	minPoll = 5 * time.Millisecond
-	// budgetInterval is how long a poll is put off if the [pollBudget] denies it because the cluster is slow.
-	budgetInterval = 250 * time.Millisecond
-	// backoffPerWait is how much each wait of the client adds to the longest backoff; see [wait.backoff].
-	backoffPerWait = 5 * time.Millisecond
 )
 
 // pollSchedule is the state that decides when a wait sends its next poll.
 type pollSchedule struct {
-	timer           *time.Timer // fires when the next poll is due
-	budget          pollBudget  // limits the polls while the cluster is slow
-	beginsQuickPair bool        // the next poll is the first of a quick pair
-	awaitsAdmission bool        // a poll was rejected for overload, and none has been queued or granted since
+	timer           *time.Timer   // fires when the next poll is due
+	ticket          *retry.Ticket // for a poll that is due, or nil
+	beginsQuickPair bool          // the next poll is the first of a quick pair
+	nextIsFree      bool          // it is the first poll, or the wait is confirmed
+	hasPaid         bool          // a poll has cost a token since the wait was last confirmed
+	newestResult    int           // the number of the newest poll that has ended or become overdue
 }
 
-func newPollSchedule(c *conns) pollSchedule {
-	return pollSchedule{budget: pollBudget{conns: c, open: map[int]openPoll{}}, beginsQuickPair: true}
+func (s *pollSchedule) cancelTicket() {
+	s.ticket.Cancel()
+	s.ticket = nil
 }
 
-// sendDuePoll sends a poll, and sets the timer for the next.
-func (w *wait) sendDuePoll(ctx context.Context) waitStatus {
+// updateConfirmation records whether the poll e confirms the wait.
+func (w *wait) updateConfirmation(e pollEvent) {
+	s := &w.schedule
+	if e.number < s.newestResult {
+		return
+	}
+	s.newestResult = e.number
+	s.nextIsFree = e.reportsHeldOnTime()
+	if !s.nextIsFree {
+		return
+	}
+	w.client.conns.reward(payment{paid: s.hasPaid})
+	s.hasPaid = false
+	if s.ticket != nil { // the poll that is due no longer needs it
+		s.cancelTicket()
+		s.timer.Reset(0)
+	}
+}
+
+// sendDuePoll sends a poll and sets the timer for the next, or else queues for the poll's token.
+func (w *wait) sendDuePoll(ctx context.Context, pay payment) waitStatus {
 	length := w.nextLength(ctx)
 	if !w.isWorthSending(length) {
+		w.schedule.cancelTicket()
 		if w.polls.inFlight == 0 {
 			// The wait ends with one ordinary acquire, which returns either a grant or the current owner.
 			return waitStatus{phase: waitUndecided}
@@ -60,19 +82,31 @@ func (w *wait) sendDuePoll(ctx context.Context) waitStatus {
 		return waitStatus{phase: waitPolling} // the result of an open poll ends the wait
 	}
 
-	// Do not pile polls onto a slow cluster. If the budget denies this poll, try again later.
-	allowed := w.schedule.budget.charge()
-	if !allowed {
-		w.schedule.timer.Reset(budgetInterval)
+	if !pay.paid && !w.schedule.nextIsFree {
+		if w.schedule.ticket == nil {
+			w.schedule.ticket = w.client.conns.budget.Request(w.priority())
+		}
+		w.schedule.timer.Reset(time.Until(w.endsAt)) // ends the wait if the token takes longer than that
 		return waitStatus{phase: waitPolling}
 	}
-	if err := w.sendPoll(ctx, length); err != nil {
+	if !w.polls.anySent() {
+		w.schedule.nextIsFree = false
+	}
+	if err := w.sendPoll(ctx, length, pay); err != nil {
 		w.outcome.noteAbandoned(w.polls.inFlight) // the open polls may still be granted
 		return waitFailed(retry.GiveUp(ctx, err, w.outcome.unknownErr))
 	}
 
 	w.schedule.afterSent(length)
 	return waitStatus{phase: waitPolling}
+}
+
+// priority lets all other traffic go before the retries of rejected polls.
+func (w *wait) priority() retry.Priority {
+	if w.outcome.latest == resultThrottled {
+		return retry.Spare
+	}
+	return retry.Normal
 }
 
 // isWorthSending reports whether to send a poll of that length. Polls get shorter as the wait runs out of time.
@@ -112,7 +146,7 @@ func (w *wait) nextLength(ctx context.Context) time.Duration {
 
 // scheduleNext moves the timer after a poll has ended without a grant. e is the poll's event, and w.outcome.latest says
 // how it has ended. After an error, the wait starts over with a quick pair, to show the recovery promptly.
-func (w *wait) scheduleNext(ctx context.Context, e pollEvent) {
+func (w *wait) scheduleNext(e pollEvent) {
 	// Usually a newer poll has been sent and has set the timer, so there is nothing to do. But the wait cannot rely on
 	// that poll if it went to the node that has just failed.
 	newestWentToFailedNode := e.unservedErr != nil && e.conn.addr == w.polls.lastAddr
@@ -125,56 +159,19 @@ func (w *wait) scheduleNext(ctx context.Context, e pollEvent) {
 		w.schedule.afterHeld(e.poll)
 	case resultThrottled: // the cluster is overloaded, and has asked for a delay
 		w.schedule.beginsQuickPair = true
-		w.scheduleByPacer(ctx, w.outcome.lastThrottleErr)
+		w.schedule.cancelTicket()
+		w.schedule.timer.Reset(min(retry.Requested(w.outcome.lastThrottleErr), time.Until(w.endsAt)))
 	case resultFailed:
 		w.schedule.beginsQuickPair = true
-		w.schedule.timer.Reset(w.backoff())
+		w.schedule.timer.Reset(0) // the budget provides the backoff
 	}
 }
 
-// afterHeld is called when the newest poll has returned "held", which leaves the wait without a poll in the queue. In
-// two cases, the timer may still be far off, and is brought forward.
+// afterHeld is called when the newest poll has returned "held", which leaves the wait without a poll in the queue.
 func (s *pollSchedule) afterHeld(newest poll) {
-	switch {
-	case s.budget.denied: // a poll was put off because this one was open
-		s.timer.Reset(0)
-	case time.Since(newest.began) < newest.length/2:
+	if time.Since(newest.began) < newest.length/2 {
 		// The poll lasted less than half its length, so it did not run out. Another request has replaced it: an older
 		// poll that arrived out of order, or a caller with the same request ID.
 		s.timer.Reset(secondPollAfter)
-	}
-}
-
-// scheduleByPacer makes the next poll due when the client's pacer allows it. The pacer spaces the retries of all waits
-// while the cluster is overloaded. It blocks, so it runs on another goroutine: the wait must stay free to receive the
-// grant of an older poll.
-func (w *wait) scheduleByPacer(ctx context.Context, rejection error) {
-	w.schedule.awaitsAdmission = true
-	w.schedule.timer.Reset(time.Until(w.endsAt)) // ends the wait if the pacer takes longer than that
-	w.goroutines.Go(func() {
-		due := w.client.conns.pacer.Wait(ctx, rejection)
-		if due {
-			w.schedule.timer.Reset(0)
-		}
-	})
-}
-
-// backoff returns the delay after a failed poll. It doubles with each failure, normally up to 500 ms.
-//
-// A healthy wait polls only every few seconds, so thousands of waits that retry that fast would flood a failing
-// cluster. The limit therefore grows by 5 ms for each wait of the client, to 2 s for 400, but not beyond the
-// length of a poll.
-func (w *wait) backoff() time.Duration {
-	waits := time.Duration(w.client.conns.waits.Load())
-	scaledLimit := min(waits*backoffPerWait, lease.MaxPollFor(w.req.TTL), time.Until(w.endsAt))
-	return retry.Doubling(retry.InitialDelay, max(retry.MaxDelay, scaledLimit)).Delay(w.outcome.failures)
-}
-
-// noteAdmitted is called when a poll was granted or queued. If an earlier poll was rejected for overload, it tells the
-// pacer that retries can speed up again.
-func (w *wait) noteAdmitted() {
-	if w.schedule.awaitsAdmission {
-		w.schedule.awaitsAdmission = false
-		w.client.conns.pacer.Admitted()
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"iter"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
@@ -17,12 +18,10 @@ const (
 	// through all nodes, up to idleTimeout. idleTimeout limits the gap between later messages.
 	startTimeout = 3 * time.Second
 	idleTimeout  = 15 * time.Second
-	// overdueAfter is the longest gap between messages that the protocol allows. After it, the
-	// connection is checked.
+	// overdueAfter is the longest gap between messages that the protocol allows. If the connection then receives
+	// nothing at all until leaveAfter, the watch resumes elsewhere.
 	overdueAfter = 5 * time.Second
-	// maxWatchBackoff is higher than for other calls, since thousands of watches may have to resume
-	// together.
-	maxWatchBackoff = 4 * time.Second
+	leaveAfter   = 6500 * time.Millisecond
 )
 
 var _ lease.Watcher = (*Client)(nil)
@@ -83,6 +82,7 @@ type watch struct {
 	operation    string // as in `watch "k"`
 	cursor       watchCursor
 	nextEndpoint int
+	untried      []string // the rest of the current round through all nodes
 
 	servedAt time.Time     // when the latest stream that delivered a message ended
 	failures watchFailures // since then
@@ -103,18 +103,21 @@ func watchOperation(req lease.WatchRequest) string {
 
 // run reads from each node in turn. It returns [errStopped], or why it cannot continue.
 func (w *watch) run(ctx context.Context, yield func(lease.WatchUpdate, error) bool) error {
-	backoff := retry.Doubling(retry.InitialDelay, maxWatchBackoff)
+	w.conns.longRunning.Add(1)
+	defer w.conns.longRunning.Add(-1)
 	for {
+		pay, _ := w.conns.pay(ctx, retry.Normal) // it fails only when ctx has ended, and so does the stream
 		addrs := w.conns.addresses()
-		addr := addrs[w.nextEndpoint%len(addrs)]
+		addr := w.nextAddress()
 		failedRounds := w.failures.count / len(addrs)
-		gotMessage, grpcErr := w.read(ctx, addr, startTimeoutAfter(failedRounds), yield)
+		gotMessage, grpcErr := w.read(ctx, addr, pay, startTimeoutAfter(failedRounds), yield)
 		if errors.Is(grpcErr, errStopped) {
 			return grpcErr
 		}
 		if gotMessage {
 			w.servedAt = time.Now()
 			w.failures = watchFailures{}
+			w.untried = nil
 		}
 
 		// The node knows the deadline of ctx too, and may end the stream just before ctx.Err is set here.
@@ -131,9 +134,20 @@ func (w *watch) run(ctx context.Context, yield func(lease.WatchUpdate, error) bo
 				return err
 			}
 		}
-		w.nextEndpoint++
-		retry.Sleep(ctx, max(backoff.Delay(w.failures.count-1), retry.Requested(failure.err)))
+		w.nextEndpoint = slices.Index(addrs, addr) + 1
+		retry.Sleep(ctx, retry.Requested(failure.err))
+		ctx = retry.For(ctx, retry.PurposeAfter(failure.err))
 	}
+}
+
+// nextAddress returns the node for the next stream. Each round begins with the nodes that have a working connection.
+func (w *watch) nextAddress() string {
+	if len(w.untried) == 0 {
+		w.untried = w.conns.rotation(w.nextEndpoint)
+	}
+	addr := w.untried[0]
+	w.untried = w.untried[1:]
+	return addr
 }
 
 // startTimeoutAfter returns the timeout for a first message, after some failed rounds through all nodes.

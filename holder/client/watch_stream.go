@@ -18,13 +18,14 @@ import (
 // Even without events, a node sends a message every few seconds. So read cancels a silent stream, with errIdle: after
 // firstTimeout for the first message, and after idleTimeout for each later message.
 func (w *watch) read(
-	ctx context.Context, addr string, firstTimeout time.Duration, yield func(lease.WatchUpdate, error) bool,
+	ctx context.Context, addr string, pay payment, firstTimeout time.Duration,
+	yield func(lease.WatchUpdate, error) bool,
 ) (gotMessage bool, grpcErr error) {
-	conn, err := w.conns.longConn(addr)
+	conn, err := w.conns.useLong(addr, pay)
 	if err != nil {
 		return false, err
 	}
-	defer w.conns.releaseLongConn(conn)
+	defer w.conns.release(conn)
 
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -38,9 +39,10 @@ func (w *watch) read(
 	}
 	if errors.Is(context.Cause(ctx), errIdle) { // gRPC reports only a cancellation
 		grpcErr = errIdle
+		w.conns.noteOverdue(conn.link)
 	}
 	if isNodeFailure(ctx, grpcErr) {
-		w.conns.retireIfOld(conn) // later streams use a new connection
+		w.conns.markFailing(conn.link)
 	}
 	return gotMessage, grpcErr
 }
@@ -56,16 +58,16 @@ func isNodeFailure(ctx context.Context, grpcErr error) bool {
 // yieldUpdates resumes the watch on conn, and returns the error that ends the stream. It restarts idleTimer after each
 // update.
 func (w *watch) yieldUpdates(
-	ctx context.Context, conn *longConn, idleTimer *time.Timer, yield func(lease.WatchUpdate, error) bool,
+	ctx context.Context, conn use, idleTimer *time.Timer, yield func(lease.WatchUpdate, error) bool,
 ) (gotMessage bool, grpcErr error) {
 	req := w.cursor.beginStream(w.request)
-	stream, err := leasepb.NewLeaseServiceClient(w.conns.pinned(conn)).Watch(ctx, wire.WatchToProto(req))
+	stream, err := leasepb.NewLeaseServiceClient(w.conns.pinned(conn.via)).Watch(ctx, wire.WatchToProto(req))
 	if err != nil {
 		return false, err
 	}
 
 	for {
-		u, err := w.receive(conn, stream)
+		u, err := w.receive(conn.link, stream, idleTimer)
 		idleTimer.Stop() // the time that the caller spends in yield does not count
 		if err != nil {
 			return gotMessage, err
@@ -73,6 +75,10 @@ func (w *watch) yieldUpdates(
 
 		w.conns.noteAttempt(ctx, conn.addr, nil) // tells the outage log that the cluster is available
 		w.conns.refreshMembersIfDue(conn.addr)
+		if !gotMessage {
+			w.conns.standing.Store(true)
+			w.conns.reward(conn.payment)
+		}
 		// With Sync, the stream begins with a listing of all records, which replaces what the caller knows.
 		u.Reset = req.Sync && !gotMessage
 		gotMessage = true
@@ -84,10 +90,18 @@ func (w *watch) yieldUpdates(
 	}
 }
 
-// receive returns the next update. If the update is late, it starts a background check of whether conn is dead.
-func (w *watch) receive(conn *longConn, stream leasepb.LeaseService_WatchClient) (lease.WatchUpdate, error) {
-	overdue := time.AfterFunc(overdueAfter, func() { w.conns.checkLongConn(conn) })
+// receive returns the next update. If the update is late and l stays silent, it fires idleTimer early.
+func (w *watch) receive(
+	l *link, stream leasepb.LeaseService_WatchClient, idleTimer *time.Timer,
+) (lease.WatchUpdate, error) {
+	overdue := time.AfterFunc(overdueAfter, func() { w.conns.noteOverdue(l) })
 	defer overdue.Stop()
+	leave := time.AfterFunc(leaveAfter, func() {
+		if w.conns.isSilent(l) {
+			idleTimer.Reset(0)
+		}
+	})
+	defer leave.Stop()
 	m, err := stream.Recv()
 	if err != nil {
 		return lease.WatchUpdate{}, err

@@ -184,6 +184,9 @@ func (q *lookup[T]) startHere() lookupResult[T] {
 func (q *lookup[T]) readKey() (entry cacheEntry, free bool) {
 	ctx, cancel := context.WithTimeout(q.replica.untilShutdown, lookupTimeout)
 	defer cancel()
+	if err := q.replica.placer.group.Contact().Err(time.Now()); err != nil && retry.Possible(err) {
+		ctx = retry.For(ctx, retry.Recovery) // in an outage, the callers repeat their lookups
+	}
 	current, err := q.replica.store.Get(ctx, lease.GetRequest{Key: q.key})
 	switch {
 	case err != nil:

@@ -54,7 +54,7 @@ func (a *activation[T]) acquireAfter(epoch uint64) (*holder.Lease, error) {
 	r.reclaimSlots <- struct{}{}
 	defer func() { <-r.reclaimSlots }()
 	for retries := 0; ; retries++ {
-		reading, cancel := context.WithTimeout(ctx, lookupTimeout)
+		reading, cancel := context.WithTimeout(retry.For(ctx, retry.Recovery), lookupTimeout)
 		current, err := r.store.Get(reading, lease.GetRequest{Key: a.key})
 		cancel()
 		switch {

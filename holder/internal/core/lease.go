@@ -3,6 +3,7 @@ package core
 import (
 	"time"
 
+	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/internal/base/timerheap"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -32,6 +33,8 @@ type Lease struct {
 	// upkeep says what extends the lease: its own renewals, the session to which it is attached, or nothing.
 	// Invariants: nothing extends a lease that is not active, and a lease is attached only to the current session.
 	upkeep upkeep
+	// purpose is that of the lease's queued renewal.
+	purpose retry.Purpose
 	// calls counts the user's calls on this lease that are queued or in flight; see [Core.BeginCall].
 	calls int32
 	// fence says why the lease is not held, or is nil. Invariant: it is final once the lease is not active.

@@ -19,6 +19,7 @@ import (
 type progress struct {
 	// started and succeeded are the numbers of the latest renewal and the latest successful one.
 	started, succeeded uint64
+	failed             uint64 // the number of the latest renewal that has failed
 	// rejection is the error of the latest renewal, if the store rejected it for a reason that a retry does not
 	// fix, such as a missing permission.
 	rejection error
@@ -32,6 +33,9 @@ func (p *progress) start() uint64 {
 
 // record notes the outcome of a renewal.
 func (p *progress) record(number uint64, err error) {
+	if err != nil {
+		p.failed = max(p.failed, number)
+	}
 	switch {
 	case err == nil:
 		p.succeeded = max(p.succeeded, number)
@@ -49,6 +53,18 @@ func (p progress) isLatest(number uint64) bool { return number == p.started }
 // unconfirmed reports whether the latest renewal is still in flight, or has failed.
 func (p progress) unconfirmed() bool { return p.started > p.succeeded }
 
+// purposeBetweenRounds returns the purpose of a further renewal that is not part of a round.
+func (p progress) purposeBetweenRounds() retry.Purpose {
+	switch p.started {
+	case p.succeeded:
+		return retry.First
+	case p.failed:
+		return retry.Recovery
+	default: // it overlaps a slow one
+		return retry.Optional
+	}
+}
+
 // Renewal is a renewal of a lease that is in flight.
 type Renewal struct {
 	lease     *Lease
@@ -56,6 +72,16 @@ type Renewal struct {
 	number    uint64          // from [progress.start]
 	began     time.Duration
 	batchSize int // how many renewals share its request
+	purpose   retry.Purpose
+}
+
+// PurposeOf returns the purpose of a batch, which is that of its most necessary renewal.
+func PurposeOf(batch []Renewal) retry.Purpose {
+	purpose := retry.Optional
+	for _, r := range batch {
+		purpose = min(purpose, r.purpose)
+	}
+	return purpose
 }
 
 // Request returns the request of r. It reads only immutable state, so it is safe for concurrent use.
@@ -79,7 +105,7 @@ func (c *Core) startRenewal(l *Lease, batchSize int) Renewal {
 	c.scheduleRenewalBy(l, c.now+c.config.overlap(batchSize))
 	session := c.requestAttachment(l) // 0 if there is no session that l can join
 	number := l.renewals.start()
-	return Renewal{lease: l, session: session, number: number, began: c.now, batchSize: batchSize}
+	return Renewal{lease: l, session: session, number: number, began: c.now, batchSize: batchSize, purpose: l.purpose}
 }
 
 // Renewed handles the outcome of r, and returns its error.
@@ -87,6 +113,9 @@ func (c *Core) Renewed(r Renewal, outcome lease.Outcome) error {
 	l := r.lease
 	result := outcome.Result
 	err := outcome.Err
+	if errors.Is(err, retry.ErrSkipped) { // startRenewal has scheduled the next one
+		return err
+	}
 	if err == nil && (result.Record.Epoch != l.Epoch || result.Record.Owner != c.config.Owner) {
 		err = fmt.Errorf("response is for another grant: %w", lease.ErrOutcomeUnknown)
 	}

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/internal/base/timerheap"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -36,6 +37,9 @@ func (c *Core) enqueueAll() {
 	for earliest(&c.schedule.due) != Never {
 		c.enqueueEarliest()
 	}
+	for _, l := range c.schedule.queue {
+		l.purpose = retry.First
+	}
 }
 
 // enqueueDue queues the leases that are due. To save requests, it then adds those that would be due within an eighth
@@ -60,6 +64,7 @@ func (c *Core) enqueueEarliest() {
 	for earliest(&s.due) == at {
 		l, _, _ := s.due.First()
 		c.setUpkeep(l, queued) // also removes l from s.due
+		l.purpose = l.renewals.purposeBetweenRounds()
 		s.queue = append(s.queue, l)
 	}
 	slices.SortFunc(s.queue[start:], func(a, b *Lease) int { return strings.Compare(a.Key, b.Key) })

@@ -1,9 +1,11 @@
 package core
 
 import (
+	"errors"
 	"fmt"
 	"time"
 
+	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -28,6 +30,7 @@ const sessionBatchSize = 1
 // SessionRenewal is a renewal of the session that is in flight.
 type SessionRenewal struct {
 	Request lease.RenewSessionRequest
+	Purpose retry.Purpose
 	session *session
 	carried []*Lease // the leases in Request.Releases
 	number  uint64   // orders the renewals, which can overlap
@@ -37,8 +40,12 @@ type SessionRenewal struct {
 // startSessionRenewal returns a new renewal to send. It also schedules another renewal, in case this one is slow.
 func (c *Core) startSessionRenewal() *SessionRenewal {
 	s := c.session
+	purpose := retry.First
+	if c.now < c.schedule.nextRound {
+		purpose = s.renewals.purposeBetweenRounds()
+	}
 	number := s.renewals.start()
-	r := &SessionRenewal{session: s, number: number, began: c.now}
+	r := &SessionRenewal{Purpose: purpose, session: s, number: number, began: c.now}
 	r.Request = lease.RenewSessionRequest{Session: s.id, Owner: c.config.Owner, Acknowledged: s.processed}
 	r.carried = c.nextReleases(s)
 	for _, l := range r.carried {
@@ -53,6 +60,9 @@ func (c *Core) startSessionRenewal() *SessionRenewal {
 func (c *Core) SessionRenewed(r *SessionRenewal, result lease.SessionResult, err error) error {
 	s := c.session
 	if s != r.session { // the session has been dropped since (IgnoreOldSession)
+		return err
+	}
+	if errors.Is(err, retry.ErrSkipped) { // startSessionRenewal has scheduled the next one
 		return err
 	}
 

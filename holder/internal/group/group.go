@@ -199,7 +199,7 @@ func (g *Group) publishLoop(ctx context.Context) {
 	failures := 0
 	for ctx.Err() == nil {
 		g.updateContact((*Contact).begin)
-		if err := g.publishOrRenew(ctx, upToDate); err != nil {
+		if err := g.publishOrRenew(retry.Again(ctx, failures), upToDate); err != nil {
 			g.updateContact(func(c *Contact, _ time.Time) { c.err = err })
 			g.warnOfFailure(ctx, err)
 			backoffAfter(err).Sleep(ctx, failures)

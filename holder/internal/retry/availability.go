@@ -1,6 +1,7 @@
 package retry
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -32,6 +33,7 @@ type Availability struct {
 	lastFailure  time.Time     // when the latest attempt failed
 	nextLogAfter time.Duration // outage duration at which to log next
 	endpoints    []string      // tried since began
+	latest       AttemptError  // of the latest attempt of this outage
 	// rejectionLoggedAt is when logRejectedLocked last logged each error code.
 	rejectionLoggedAt map[lease.Code]time.Time
 }
@@ -50,9 +52,20 @@ func (a *Availability) Served() {
 	a.clearLocked()
 }
 
+// Latest returns the error of the latest attempt, or nil if that was served.
+func (a *Availability) Latest() error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.latest.Err == nil {
+		return nil
+	}
+	return fmt.Errorf("at %s: %w", a.latest.Addr, a.latest.Err)
+}
+
 func (a *Availability) clearLocked() {
 	a.failing.Store(false)
 	a.endpoints = nil
+	a.latest = AttemptError{}
 	a.nextLogAfter = firstOutageLog
 }
 
@@ -84,6 +97,7 @@ func (a *Availability) Failed(addr string, err error) {
 	}
 
 	a.lastFailure = now
+	a.latest = AttemptError{Addr: addr, Err: err}
 	if addr != "" && !slices.Contains(a.endpoints, addr) {
 		a.endpoints = append(a.endpoints, addr)
 	}

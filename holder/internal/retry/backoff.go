@@ -12,7 +12,8 @@ import (
 const (
 	// MinAttempt is the shortest attempt that is worth making.
 	MinAttempt = 50 * time.Millisecond
-	// InitialDelay and MaxDelay limit the backoff between the attempts of a call.
+	// InitialDelay and MaxDelay limit the backoff between a holder's calls, which any store needs. A client also
+	// applies its [Budget].
 	InitialDelay = 5 * time.Millisecond
 	MaxDelay     = 500 * time.Millisecond
 )

@@ -26,8 +26,9 @@ const (
 	// so a client that calls rarely should not keep one. But a holder that renews its session every few seconds
 	// should not need a new stream each time.
 	idleTime = 5 * time.Second
-	// probeInterval is the time between the empty messages that a new stream sends until its first reply. If
-	// the server rejects the stream, proxies such as Traefik pass that on only when the client sends again.
+	// probeInterval is the first of the doubling times between the empty messages that a new stream sends until its
+	// first reply. If the server rejects the stream, proxies such as Traefik pass that on only when the client sends
+	// again.
 	probeInterval = 200 * time.Millisecond
 	// closeTimeout is how long the client waits for the server to end a closed stream.
 	closeTimeout = 10 * time.Second
@@ -201,7 +202,8 @@ func (s *stream) receive(replies []*leasepb.Reply) {
 func (s *stream) sendLoop(grpcStream grpc.BidiStreamingClient[leasepb.CallBatch, leasepb.ReplyBatch]) {
 	idle := time.NewTimer(idleTime)
 	defer idle.Stop()
-	probe := time.After(probeInterval)
+	probeDelay := probeInterval
+	probe := time.After(probeDelay)
 	for {
 		select {
 		case <-s.ctx.Done():
@@ -217,7 +219,8 @@ func (s *stream) sendLoop(grpcStream grpc.BidiStreamingClient[leasepb.CallBatch,
 		case <-probe:
 			if !s.hasReplied() {
 				_ = grpcStream.Send(&leasepb.CallBatch{}) // receiveLoop gets the reason for a failure
-				probe = time.After(probeInterval)
+				probeDelay *= 2
+				probe = time.After(probeDelay)
 			}
 		case <-s.wake:
 			if err := s.flush(grpcStream); err != nil {

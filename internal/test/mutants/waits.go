@@ -48,8 +48,8 @@ func waits() []Mutant {
 				},
 				{
 					File: waitFile,
-					Old:  "\tw.schedule.budget.noteSent(p)\n",
-					New:  "\tw.schedule.budget.noteSent(p)\n\tw.newest = w.clock.Monotonic()\n",
+					Old:  "\tnumber := w.polls.add(conn.addr)\n",
+					New:  "\tnumber := w.polls.add(conn.addr)\n\tw.newest = w.clock.Monotonic()\n",
 				},
 				{
 					File: waitFile,

@@ -1,0 +1,127 @@
+package client
+
+import (
+	"context"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/internal/retry"
+)
+
+// A handshake costs a node as much as many renewals. If a fleet connected to a new leader when it needs one, that
+// leader would be too busy to renew. So a client that holds, waits or watches keeps a "standing" connection to every
+// node.
+
+// The time between two passes of standingLoop is random, which spreads a fleet's handshakes with a node that has
+// restarted. A command that makes one call exits before the first pass.
+const (
+	minPassInterval = 500 * time.Millisecond
+	maxPassInterval = 4500 * time.Millisecond
+)
+
+// slot identifies a current link.
+type slot struct {
+	addr  string
+	index int
+}
+
+// standingLoop opens the missing connections, and reopens those that have broken.
+func (c *conns) standingLoop() {
+	for retry.Sleep(c.lifetime, minPassInterval+rand.N(maxPassInterval-minPassInterval)) {
+		ctx, cancel := context.WithTimeout(c.lifetime, maxPassInterval)
+		priority := retry.Normal
+		for _, s := range c.planPass() {
+			if !c.budget.Take(ctx, priority) {
+				break
+			}
+			c.establish(s)
+			priority = retry.Spare // addresses that stay unreachable must not empty the budget
+		}
+		cancel()
+	}
+}
+
+// planPass closes the links that are no longer needed. It returns those to establish, in random order.
+func (c *conns) planPass() (missing []slot) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	width := c.linksPerAddress()
+	c.pruneLocked(width)
+	for _, addr := range c.addressesLocked() {
+		for index := range width {
+			l, err := c.linkLocked(addr, index)
+			if err != nil {
+				break
+			}
+			l.avoided = false
+			if c.needsEstablishing(l) {
+				missing = append(missing, slot{addr, index})
+			}
+		}
+	}
+	rand.Shuffle(len(missing), func(i, j int) { missing[i], missing[j] = missing[j], missing[i] })
+	return missing
+}
+
+// linksPerAddress returns how many links all waits and watches need if they move to one node.
+func (c *conns) linksPerAddress() int {
+	excess := max(0, int(c.longRunning.Load())-sharedLongCalls)
+	return 1 + (excess+maxLongCalls-1)/maxLongCalls
+}
+
+func (c *conns) needsEstablishing(l *link) bool {
+	return l.state() == linkBroken || (c.standing.Load() && !l.authenticated && !l.probing)
+}
+
+// pruneLocked retires the idle links beyond width, and all links to addresses that have left the cluster.
+func (c *conns) pruneLocked(width int) {
+	for addr, links := range c.current {
+		wanted := addr == c.leader.addr || slices.Contains(c.addressesLocked(), addr)
+		for len(links) > 0 {
+			last := links[len(links)-1]
+			if wanted && (len(links) <= width || last.longCalls > 0) {
+				break
+			}
+			c.retireLocked(last)
+			links = links[:len(links)-1]
+		}
+		c.current[addr] = links
+		if len(links) == 0 {
+			delete(c.current, addr)
+		}
+	}
+}
+
+// establish connects the link at s, and authenticates it with a health check.
+func (c *conns) establish(s slot) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if l, err := c.connectLocked(s.addr, s.index); err == nil {
+		c.startProbeLocked(l)
+	}
+}
+
+func (c *conns) startProbe(l *link) <-chan struct{} {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.startProbeLocked(l)
+}
+
+// startProbeLocked sends a health check on l in the background, and returns a channel that is closed when it has ended.
+func (c *conns) startProbeLocked(l *link) <-chan struct{} {
+	ended := make(chan struct{})
+	l.probing = true
+	c.background.Go(func() {
+		defer close(ended)
+		ctx, cancel := context.WithTimeout(c.lifetime, connectTimeout)
+		defer cancel()
+		probe(ctx, l.channel)
+
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		l.probing = false
+		l.authenticated = l.isEstablished()
+	})
+	return ended
+}
