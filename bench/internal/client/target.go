@@ -1,10 +1,13 @@
 package client
 
 import (
+	"context"
+	"net"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
@@ -19,6 +22,8 @@ type Target struct {
 	// EtcdKeepalive makes clients of etcd detect dead connections, as those of leasenode do by
 	// default.
 	EtcdKeepalive bool
+	// Dial opens the connections; nil for the default.
+	Dial func(ctx context.Context, addr string) (net.Conn, error)
 }
 
 // Only returns a target for the single member at addr.
@@ -34,6 +39,9 @@ func (t Target) Etcd() (*clientv3.Client, error) {
 		config.DialKeepAliveTime = 10 * time.Second
 		config.DialKeepAliveTimeout = 3 * time.Second
 	}
+	if t.Dial != nil {
+		config.DialOptions = []grpc.DialOption{grpc.WithContextDialer(t.Dial)}
+	}
 	if t.TLS.Set() {
 		source, err := tlsfiles.Open(t.TLS, nil)
 		if err != nil {
@@ -46,5 +54,8 @@ func (t Target) Etcd() (*clientv3.Client, error) {
 
 // Leasenode returns a leasenode client. The caller must close it.
 func (t Target) Leasenode(options ...client.Option) (*client.Client, error) {
+	if t.Dial != nil {
+		options = append(options, client.WithDialer(t.Dial))
+	}
 	return client.Dial(t.Addrs, append(options, client.WithTLS(client.TLSFiles(t.TLS)))...)
 }

@@ -1,15 +1,20 @@
 // Package etcdmember embeds an etcd member, so that the benchmarks do not need etcd installed. A
 // benchmark re-executes itself with [Member.Args], and the child calls [Run].
 //
-// Apart from names, addresses, TLS and the data directory, it uses etcd's defaults, including
-// fsync.
+// Apart from names, addresses, TLS, the data directory and an optional election timeout, it uses etcd's
+// defaults, including fsync.
 package etcdmember
 
 import (
+	"errors"
 	"flag"
 	"fmt"
 	"net/url"
+	"os"
+	"os/signal"
 	"strings"
+	"syscall"
+	"time"
 
 	"go.etcd.io/etcd/api/v3/version"
 	"go.etcd.io/etcd/server/v3/embed"
@@ -35,6 +40,8 @@ type Member struct {
 	Cluster string
 	// TLS, if set, is for mutual TLS with clients and between members.
 	TLS tlsfiles.Files
+	// ElectionTimeout, unless it is zero, also sets the heartbeat interval, to a tenth of it.
+	ElectionTimeout time.Duration
 }
 
 // Args returns the arguments of the process.
@@ -44,13 +51,15 @@ func (m Member) Args() []string {
 		"--client-addr", m.ClientAddr, "--peer-addr", m.PeerAddr, "--cluster", m.Cluster,
 		"--client-listen", m.ClientListen, "--peer-listen", m.PeerListen,
 		"--tls-cert", m.TLS.Cert, "--tls-key", m.TLS.Key, "--tls-ca", m.TLS.CA,
+		"--election-timeout", m.ElectionTimeout.String(),
 	}
 }
 
 // IsMember reports whether args, which exclude the executable name, start a member.
 func IsMember(args []string) bool { return len(args) > 0 && args[0] == Command }
 
-// Run serves until the member fails or the process is killed. It never returns nil.
+// Run serves until the member fails or gets SIGTERM, on which it stops gracefully, as etcd does. It never
+// returns nil.
 func Run(args []string) error {
 	m, err := parse(args)
 	if err != nil {
@@ -61,7 +70,13 @@ func Run(args []string) error {
 		return fmt.Errorf("start etcd member %s: %w", m.Name, err)
 	}
 	defer server.Close()
-	err = <-server.Err()
+	terminated := make(chan os.Signal, 1)
+	signal.Notify(terminated, syscall.SIGTERM)
+	select {
+	case err = <-server.Err():
+	case <-terminated:
+		err = errors.New("terminated")
+	}
 	return fmt.Errorf("etcd member %s stopped: %w", m.Name, err)
 }
 
@@ -78,6 +93,7 @@ func parse(args []string) (Member, error) {
 	flags.StringVar(&m.TLS.Cert, "tls-cert", "", "its certificate; empty for no TLS")
 	flags.StringVar(&m.TLS.Key, "tls-key", "", "the key of the certificate")
 	flags.StringVar(&m.TLS.CA, "tls-ca", "", "the CA of members and clients")
+	flags.DurationVar(&m.ElectionTimeout, "election-timeout", 0, "the election timeout; 0 for the default")
 	if err := flags.Parse(args[1:]); err != nil {
 		return Member{}, err
 	}
@@ -101,6 +117,10 @@ func (m Member) config() *embed.Config {
 	config := embed.NewConfig()
 	config.Name = m.Name
 	config.Dir = m.DataDir
+	if m.ElectionTimeout > 0 {
+		config.ElectionMs = uint(m.ElectionTimeout.Milliseconds())
+		config.TickMs = config.ElectionMs / 10
+	}
 	client := url.URL{Scheme: "http", Host: m.ClientAddr}
 	peer := url.URL{Scheme: "http", Host: m.PeerAddr}
 	if m.TLS.Set() {

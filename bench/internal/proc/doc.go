@@ -1,2 +1,3 @@
-// Package proc reads process resource usage and machine details from Linux's /proc.
+// Package proc reads process resource usage and machine details from Linux's /proc, and limits the CPU time of
+// processes.
 package proc

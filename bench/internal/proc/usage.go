@@ -8,6 +8,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // tick is the unit of CPU times in /proc, the same on every Linux.
@@ -50,6 +52,16 @@ func UsageOf(pid int) (Usage, error) {
 		return Usage{}, fmt.Errorf("read the writes of process %d: %w", pid, err)
 	}
 	return Usage{CPU: cpu, Written: written}, nil
+}
+
+// CPUOf returns the CPU time of a process, more precisely than [UsageOf].
+func CPUOf(pid int) (time.Duration, error) {
+	var t unix.Timespec
+	clock := int32(^pid<<3 | 2) // what clock_getcpuclockid returns
+	if err := unix.ClockGettime(clock, &t); err != nil {
+		return 0, fmt.Errorf("read the CPU time of process %d: %w", pid, err)
+	}
+	return time.Duration(t.Nano()), nil
 }
 
 // OwnCPU returns the CPU time of this process.

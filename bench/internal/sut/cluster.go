@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/client"
+	"github.com/leasenode/leasenode/bench/internal/proc"
 	"github.com/leasenode/leasenode/bench/internal/slow"
 	"github.com/leasenode/leasenode/internal/base/portblock"
 	"github.com/leasenode/leasenode/internal/base/proccluster"
@@ -55,6 +56,7 @@ type Cluster struct {
 
 	mu        sync.Mutex
 	processes proccluster.Cluster
+	cgroups   []proc.Cgroup // of each member; nil without a CPU limit
 }
 
 // Name returns the name of the system.
@@ -101,13 +103,18 @@ func (c *Cluster) start(ctx context.Context) (*Cluster, error) {
 }
 
 func (c *Cluster) startMember(member int) (*proccluster.Process, error) {
+	command := c.commands[member]
+	if c.cgroups != nil {
+		words := slices.Concat(c.cgroups[member].Prefix(), []string{command.Path}, command.Args)
+		command.Path, command.Args = words[0], words[1:]
+	}
 	if c.hosts != nil {
-		return c.hosts[member].Start(c.commands[member])
+		return c.hosts[member].Start(command)
 	}
 	if c.injector != nil {
-		return c.injector.Start(c.commands[member])
+		return c.injector.Start(command)
 	}
-	return proccluster.Start(c.commands[member])
+	return proccluster.Start(command)
 }
 
 // current returns a copy of the list of processes, which Restart changes.
@@ -198,6 +205,16 @@ func (c *Cluster) AwaitReady(ctx context.Context) error {
 	return nil
 }
 
+// AwaitMember returns when a member serves. Unlike [Cluster.AwaitReady], it costs the others no connections.
+func (c *Cluster) AwaitMember(ctx context.Context, member int) error {
+	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
+	defer cancel()
+	return c.current().Await(ctx, func(ctx context.Context) error {
+		_, err := c.probeOnce(ctx, c.addrs[member])
+		return err
+	})
+}
+
 // ready returns why the cluster is not ready, or nil.
 func (c *Cluster) ready(ctx context.Context) error {
 	leaders := 0
@@ -226,6 +243,13 @@ func (c *Cluster) Close() error {
 		c.closeInjector.Do(c.injector.Close)
 	}
 	_ = c.ports.Close() // an error changes nothing: the cluster is gone
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, group := range c.cgroups {
+		err = errors.Join(err, group.Remove())
+	}
+	c.cgroups = nil
 	return err
 }
 

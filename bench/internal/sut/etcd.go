@@ -39,6 +39,8 @@ func StartEtcd(ctx context.Context, home Home) (*Cluster, error) {
 			TLS:          c.tls,
 			ClientListen: m.clientListen,
 			PeerListen:   m.peerListen,
+
+			ElectionTimeout: home.EtcdElectionTimeout,
 		}
 		c.commands = append(c.commands, m.command("etcd member", self, member.Args()...))
 	}

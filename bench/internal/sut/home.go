@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/leasenode/leasenode/bench/internal/proc"
 	"github.com/leasenode/leasenode/bench/internal/slow"
 	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/base/portblock"
@@ -24,8 +25,15 @@ type Home struct {
 	Hosts []Host
 	// Delays apply to members on the loopback interface.
 	Delays slow.Delays
-	tls    tlsfiles.Files
+	// Cores limits the CPU time of each member, which needs root. Zero means no limit.
+	Cores float64
+	// EtcdElectionTimeout replaces etcd's default, unless it is zero.
+	EtcdElectionTimeout time.Duration
+	tls                 tlsfiles.Files
 }
+
+// limitPeriod is so short that a CPU limit acts like a slow processor, and not like pauses.
+const limitPeriod = 10 * time.Millisecond
 
 // Host is the environment of one member, such as a network namespace.
 type Host struct {
@@ -79,10 +87,25 @@ func (h Home) newCluster(system string) (*Cluster, []member, error) {
 	if err == nil && h.Delays != (slow.Delays{}) {
 		err = c.inject(h.Delays, places)
 	}
+	if err == nil && h.Cores > 0 {
+		err = c.limit(h.Cores)
+	}
 	if err != nil {
 		return nil, nil, errors.Join(fmt.Errorf("create %s cluster: %w", system, err), c.Close())
 	}
 	return c, places, nil
+}
+
+// limit creates a cgroup for each member.
+func (c *Cluster) limit(cores float64) error {
+	for range members {
+		group, err := proc.NewCgroup(cores, limitPeriod)
+		if err != nil {
+			return err
+		}
+		c.cgroups = append(c.cgroups, group)
+	}
+	return nil
 }
 
 // inject sets up the delays. To slow the links between members, it starts a proxy in front of each member, and

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/leasenode/leasenode/bench/internal/proc"
 	"github.com/leasenode/leasenode/bench/internal/report"
 	"github.com/leasenode/leasenode/bench/internal/suite"
 )
@@ -63,11 +64,11 @@ func (s *OverloadSuite) Flags(flags *flag.FlagSet) {
 // Run implements [suite.Suite].
 func (s *OverloadSuite) Run(ctx context.Context, o suite.Options) (_ *report.Report, err error) {
 	s.Options = o
-	limit, err := newCgroup(overloadCores)
+	limit, err := proc.NewCgroup(overloadCores, 100*time.Millisecond) // the kernel's default period
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, limit.remove()) }()
+	defer func() { err = errors.Join(err, limit.Remove()) }()
 
 	for _, name := range s.only {
 		s.results.begin(report.Section{Title: "Flood: " + name, Text: fmt.Sprintf("It lasts %v s.", s.duration.Seconds())})

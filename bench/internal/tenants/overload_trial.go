@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/measure"
+	"github.com/leasenode/leasenode/bench/internal/proc"
 	"github.com/leasenode/leasenode/bench/internal/sut"
 	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/base/proccluster"
@@ -33,7 +34,7 @@ const (
 // overloadTrial floods replica 0.
 type overloadTrial struct {
 	scheme   string
-	limit    cgroup
+	limit    proc.Cgroup
 	name     string // of the flood
 	duration time.Duration
 
@@ -106,7 +107,7 @@ func (o *overloadTrial) start(ctx context.Context, t *trial) (err error) {
 	o.args = slices.Concat(args, []string{"--", "node", "-e", app})
 
 	o.service.env = append(os.Environ(), "TMPDIR="+dir)
-	o.service.prefixes = map[int][]string{0: o.limit.prefix()}
+	o.service.prefixes = map[int][]string{0: o.limit.Prefix()}
 	return o.service.startProxy(ctx, 0, o.args...)
 }
 
