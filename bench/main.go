@@ -30,7 +30,7 @@ import (
 const usage = `usage: bench SUITE [flags]
 
   peers    throughput, latency and failover
-  fleet    renewing many leases, overload and outages
+  fleet    the largest fleet that survives a failure, many leases, overload and outages
   gray     slow disks, slow links and silent leaders
   tenants  takeover, deployments, leader faults and throughput of leasenode proxy
   sqlite   writes, reads, wakes, moves and idle tenants with leasenode proxy --sqlite

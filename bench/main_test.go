@@ -35,7 +35,7 @@ func TestInvalidArguments(t *testing.T) {
 	for name, lines := range map[string][]string{
 		"":       {"", "x"},
 		"peers":  {"--only lod", "all", "--no-such-flag"},
-		"fleet":  {"x", "--scenarios x", "--systems etcd", "--ttl 1500ms", "--lease-scale 0"},
+		"fleet":  {"x", "--scenarios x", "--systems etcd", "--ttl 1500ms", "--lease-scale 0", "--node-cores -1"},
 		"gray":   {"--faults x", "--faults peer-rtt", "--faults busy=1s", "--systems x", "--ttl 1500ms", "--parallel 0"},
 		"sqlite": {"x", "--only takeover"},
 	} {

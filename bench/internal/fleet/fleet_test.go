@@ -31,7 +31,7 @@ func TestMain(m *testing.M) {
 }
 
 func TestTrialThatCannotStartFailsRun(t *testing.T) {
-	if _, err := new(Suite).report(results{{err: io.EOF}}); !errors.Is(err, io.EOF) {
+	if _, err := new(Suite).report(nil, results{{err: io.EOF}}); !errors.Is(err, io.EOF) {
 		t.Errorf("report() = %v, want the trial's error", err)
 	}
 }
@@ -55,6 +55,8 @@ func usageSample(cpu time.Duration, written int64) sample {
 func TestTargets(t *testing.T) {
 	const ttl = 10 * time.Second
 	oneCore := resultOf(small, leasenode, usageSample(time.Second, 2e6))
+	void := resultOf(million, leasenode, sample{fences: 1})
+	void.lag = lag{worst: time.Second}
 	for name, c := range map[string]struct {
 		results results
 		want    string // part of a table row, which ends with "measured | target | result"
@@ -64,7 +66,7 @@ func TestTargets(t *testing.T) {
 			want:    "0.500 | ≤ 0.5 | met",
 		},
 		"no run of etcd to compare with": {
-			results: results{oneCore, resultOf(manyHolders, leasenode, sample{})},
+			results: results{oneCore, resultOf(deadHolder, leasenode, sample{})},
 			want:    "≤ 0.5 | not measured",
 		},
 		"attributes double the CPU": {
@@ -82,6 +84,10 @@ func TestTargets(t *testing.T) {
 		"a lease is fenced": {
 			results: results{resultOf(million, leasenode, sample{fences: 1})},
 			want:    "1 | ≤ 0 | **missed",
+		},
+		"the load generator was short of CPU": {
+			results: results{oneCore, resultOf(small, etcdPerKey, usageSample(2*time.Second, 0)), void},
+			want:    "void: the load generator was short of CPU, with a lag of 1000 ms (limit: 0 ms) | ≤ 0 | not measured",
 		},
 		"no rejection under overload": {
 			results: results{resultOf(overload, leasenode, sample{})},
@@ -150,6 +156,7 @@ func TestTrials(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts clusters")
 	}
+	t.Parallel()
 	for line, want := range map[string]struct {
 		held, fences int64
 	}{
@@ -158,7 +165,6 @@ func TestTrials(t *testing.T) {
 		"--scenarios outage --systems leasenode --ttl 5s":       {held: 100, fences: 100},
 		"--scenarios 1m":          {held: 1000},
 		"--scenarios dead-holder": {held: 100},
-		"--scenarios 5k-holders":  {held: 5},
 	} {
 		t.Run(line, func(t *testing.T) {
 			t.Parallel()

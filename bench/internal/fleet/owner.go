@@ -2,10 +2,13 @@ package fleet
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"strings"
 	"sync"
+	"time"
 
+	benchclient "github.com/leasenode/leasenode/bench/internal/client"
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/lease"
@@ -33,46 +36,51 @@ func (t *trial) newOwner(f *fleet, name string) (owner, error) {
 		}, nil
 	}
 
-	c, err := t.cluster.Target().Leasenode(client.WithLogger(slog.New(slog.DiscardHandler)))
+	config := holder.Config{Owner: name, TTL: t.ttl}
+	if padding != "" {
+		config.Attributes = map[string]string{"padding": padding}
+	}
+	o, err := newLeasenodeOwner(t.cluster.Target(), f, config)
 	if err != nil {
 		return nil, err
 	}
-	o := &leasenodeOwner{
-		Client:   c,
-		fleet:    f,
-		scenario: t.scenario,
-		held:     map[*holder.Lease]bool{},
-		holders:  map[string]*holder.Holder{},
-	}
-	o.config = holder.Config{Owner: name, TTL: t.ttl, OnChange: o.onChange, Logger: slog.New(slog.DiscardHandler)}
-	if padding != "" {
-		o.config.Attributes = map[string]string{"padding": padding}
-	}
+	o.noSessions = t.scenario.noSessions
 	return o, nil
 }
 
 // leasenodeOwner holds keys with package holder.
 //
-// It passes itself to its holders in place of the client, and overrides two of the client's methods: OpenSession
+// It passes itself to its holder in place of the client, and overrides two of the client's methods: OpenSession
 // and Acquire.
 type leasenodeOwner struct {
 	*client.Client
-	fleet    *fleet
-	scenario scenario
-	config   holder.Config
+	fleet      *fleet
+	holder     *holder.Holder
+	noSessions bool
 
-	mu      sync.Mutex
-	holders map[string]*holder.Holder // by key, or a single one under allKeys
-	held    map[*holder.Lease]bool    // the leases that fleet.held includes
+	mu   sync.Mutex
+	held map[*holder.Lease]bool // the leases that fleet.held includes
 }
 
-// allKeys is the entry of leasenodeOwner.holders if all keys share one holder.
-const allKeys = ""
+func newLeasenodeOwner(target benchclient.Target, f *fleet, config holder.Config) (*leasenodeOwner, error) {
+	config.Logger = slog.New(slog.DiscardHandler)
+	c, err := target.Leasenode(client.WithLogger(config.Logger))
+	if err != nil {
+		return nil, err
+	}
+	o := &leasenodeOwner{Client: c, fleet: f, held: map[*holder.Lease]bool{}}
+	config.OnChange = o.onChange
+	o.holder, err = holder.New(o, config)
+	if err != nil {
+		return nil, errors.Join(err, c.Close())
+	}
+	return o, nil
+}
 
 // OpenSession pretends that the session quota is used up, if the scenario asks for that. The holder then has to
 // renew each lease separately.
 func (o *leasenodeOwner) OpenSession(ctx context.Context, req lease.OpenSessionRequest) (lease.SessionResult, error) {
-	if o.scenario.noSessions {
+	if o.noSessions {
 		return lease.SessionResult{}, &lease.ExhaustedError{Quota: lease.QuotaSessions, Resource: "sessions"}
 	}
 	return o.Client.OpenSession(ctx, req)
@@ -90,31 +98,14 @@ func (o *leasenodeOwner) Acquire(ctx context.Context, req lease.AcquireRequest) 
 
 // acquire implements [owner].
 func (o *leasenodeOwner) acquire(ctx context.Context, key string) error {
-	h, err := o.holderOf(key)
-	if err == nil {
-		_, err = h.Acquire(ctx, key)
-	}
+	_, err := o.holder.Acquire(ctx, key)
 	return err
 }
 
-// holderOf returns the holder for key, and creates it on first use.
-func (o *leasenodeOwner) holderOf(key string) (*holder.Holder, error) {
-	if !o.scenario.holderPerKey {
-		key = allKeys
-	}
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.holders[key] == nil {
-		h, err := holder.New(o, o.config)
-		if err != nil {
-			return nil, err
-		}
-		o.holders[key] = h
-	}
-	return o.holders[key], nil
-}
+// remaining implements [replica].
+func (o *leasenodeOwner) remaining() time.Duration { return o.holder.Metrics().MinRemaining }
 
-// onChange is called by the holders when a lease changes state. A fenced lease may still recover, so its key is
+// onChange is called by the holder when a lease changes state. A fenced lease may still recover, so its key is
 // requeued only once the lease is lost.
 func (o *leasenodeOwner) onChange(c holder.Change) {
 	o.mu.Lock()
@@ -134,8 +125,6 @@ func (o *leasenodeOwner) onChange(c holder.Change) {
 }
 
 func (o *leasenodeOwner) Close() error {
-	for _, h := range o.holders { // no acquire is in progress
-		h.Close()
-	}
+	o.holder.Close()
 	return o.Client.Close()
 }

@@ -22,16 +22,14 @@ import (
 
 // The scenarios.
 const (
-	small       = "10k"
-	padded      = "10k-4kb"
-	large       = "100k"
-	million     = "1m"
-	deadHolder  = "dead-holder"
-	manyHolders = "5k-holders"
-	standalone  = "standalone"
-	overload    = "overload"
-	surge       = "surge"
-	outage      = "outage"
+	small      = "10k"
+	padded     = "10k-4kb"
+	large      = "100k"
+	million    = "1m"
+	deadHolder = "dead-holder"
+	standalone = "standalone"
+	overload   = "overload"
+	outage     = "outage"
 )
 
 const (
@@ -54,8 +52,6 @@ type scenario struct {
 	systems                []string
 	leases, attributeBytes int
 	window                 time.Duration // how long to measure
-	// holderPerKey gives each key its own holder, and so its own session. The holders share the clients.
-	holderPerKey bool
 	// noSessions makes the holders renew each lease, as they do beyond their session quota.
 	noSessions bool
 	// prepare runs before the measured window, observe during it, and finish, if set, after it.
@@ -100,15 +96,6 @@ func scenarios() []scenario {
 			observe: (*trial).killHolder,
 		},
 		{
-			name:         manyHolders,
-			systems:      leasenodeOnly,
-			leases:       5000,
-			holderPerKey: true,
-			window:       short,
-			prepare:      fill,
-			observe:      hold,
-		},
-		{
 			name:       standalone,
 			systems:    leasenodeOnly,
 			leases:     15_000,
@@ -125,15 +112,6 @@ func scenarios() []scenario {
 			window:     long,
 			prepare:    exceed,
 			observe:    hold,
-		},
-		{
-			name:         surge,
-			systems:      leasenodeOnly,
-			leases:       100_000,
-			holderPerKey: true,
-			window:       long,
-			prepare:      (*trial).awaitRejection,
-			observe:      hold,
 		},
 		{
 			name:    outage,
@@ -201,18 +179,4 @@ func (t *trial) exceedCapacity(ctx context.Context) error {
 		}
 	}
 	return errNoCapacity
-}
-
-// awaitRejection waits until the first acquire is rejected.
-func (t *trial) awaitRejection(ctx context.Context) error {
-	await(ctx, t.fillTimeout, func() bool {
-		return t.fleet.rejections.Load() > 0 || t.fleet.collapsed() || t.fleet.full()
-	})
-	if t.fleet.collapsed() {
-		return errCollapsed
-	}
-	if t.fleet.rejections.Load() == 0 {
-		return errNoCapacity
-	}
-	return nil
 }

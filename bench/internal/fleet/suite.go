@@ -1,10 +1,11 @@
-// Package fleet measures what it costs to keep many leases alive, next to etcd, and how leasenode
-// behaves beyond its capacity and after an outage.
+// Package fleet measures how many replicas get through the loss of a node and what it costs to keep many leases
+// alive, next to etcd, and how leasenode behaves beyond its capacity and after an outage.
 //
 // A trial runs one scenario on a new cluster of three processes with default settings. The holders
-// run in this process.
+// run in this process. A search instead grows a fleet of replicas, each with its own TLS
+// connections, until a failure fences one. Both are void if this process was short of CPU.
 //
-// Start reading at scenario.go, which lists the scenarios, and target.go.
+// Start reading at scenario.go, which lists the trials, target.go and search.go.
 package fleet
 
 import (
@@ -13,6 +14,7 @@ import (
 	"flag"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -35,6 +37,10 @@ type Suite struct {
 	holders, callers, etcdWriters int
 	ttl, fillTimeout              time.Duration
 	leaseScale, timeScale         float64
+	// These apply to searches.
+	nodeCores     float64
+	firstReplicas int
+	searchTimeout time.Duration
 }
 
 // scaled applies --time-scale to d.
@@ -47,7 +53,17 @@ func (c *Suite) Run(ctx context.Context, o suite.Options) (*report.Report, error
 	if err := unix.Statfs(c.Dir, &fs); err == nil && fs.Type == unix.TMPFS_MAGIC {
 		return nil, errors.New("--dir is on tmpfs, where writes are not counted: use a disk")
 	}
-	return c.report(measureAll(ctx, c))
+
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	wg.Go(func() { collectLoop(ctx) })
+	return c.report(searchAll(ctx, c), measureAll(ctx, c))
+}
+
+func (c *Suite) selected(scenario, system string) bool {
+	return slices.Contains(c.scenarios, scenario) && slices.Contains(c.systems, system)
 }
 
 // measureAll runs a trial for each selected scenario on each selected system.
@@ -55,7 +71,7 @@ func measureAll(ctx context.Context, c *Suite) results {
 	var all results
 	for _, s := range scenarios() {
 		for _, system := range s.systems {
-			if ctx.Err() != nil || !slices.Contains(c.scenarios, s.name) || !slices.Contains(c.systems, system) {
+			if ctx.Err() != nil || !c.selected(s.name, system) {
 				continue
 			}
 			t := trial{Suite: c, result: result{scenario: s, system: system}}
@@ -71,6 +87,7 @@ func measureAll(ctx context.Context, c *Suite) results {
 // Flags implements [suite.Suite].
 func (c *Suite) Flags(flags *flag.FlagSet) {
 	c.systems = []string{leasenode, etcdPerKey, etcdPerHolder}
+	c.scenarios = []string{libraries, proxies}
 	for _, s := range scenarios() {
 		c.scenarios = append(c.scenarios, s.name)
 	}
@@ -80,12 +97,18 @@ func (c *Suite) Flags(flags *flag.FlagSet) {
 	flags.IntVar(&c.callers, "callers", 1000, "the limit on concurrent acquires, including those that wait to retry")
 	flags.IntVar(&c.etcdWriters, "etcd-writers", 32,
 		"the limit on concurrent writes to etcd, whose keepalives wait for them")
-	flags.DurationVar(&c.ttl, "ttl", 10*time.Second, "the TTL, in whole seconds")
+	flags.DurationVar(&c.ttl, "ttl", 10*time.Second, "the TTL, in whole seconds, except in proxies")
 	flags.DurationVar(&c.fillTimeout, "fill-timeout", 15*time.Minute,
 		"the time limit for acquiring the leases or finding the capacity; a quarter of it for etcd")
 	flags.Float64Var(&c.leaseScale, "lease-scale", 1, "multiply the numbers of leases by this")
 	flags.Float64Var(&c.timeScale, "time-scale", 1,
 		"multiply the warm-up and the measured windows by this; the outage always lasts 1.5 TTLs")
+	flags.Float64Var(&c.nodeCores, "node-cores", 0.2,
+		"the CPU limit of each node in libraries and proxies, which needs root; 0 for none")
+	flags.IntVar(&c.firstReplicas, "replicas", 0,
+		"the size of the first fleet in libraries and proxies; 0 estimates it from --node-cores")
+	flags.DurationVar(&c.searchTimeout, "search-timeout", 3*time.Minute,
+		"the time after which libraries and proxies try no further fleet on a system")
 }
 
 // Validate implements [suite.Suite].
@@ -95,6 +118,9 @@ func (c *Suite) Validate() error {
 	if badCount || badScale || c.fillTimeout <= 0 {
 		return errors.New(
 			"--holders, --callers, --etcd-writers, --fill-timeout, --lease-scale and --time-scale must be positive")
+	}
+	if c.nodeCores < 0 || c.firstReplicas < 0 {
+		return errors.New("--node-cores and --replicas must not be negative")
 	}
 	return suite.ValidateTTL(c.ttl)
 }

@@ -10,13 +10,16 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/report"
 )
 
-// This file renders the results as Markdown. The targets come first, and then two tables with one row for each trial.
+// This file renders the results as Markdown. The targets come first, then the searches, and then two tables with one
+// row for each trial.
 
 const intro = `# Keeping many leases alive
 
-This benchmark measures the CPU, memory and disk writes that it takes to hold leases, and what happens under overload.
+This benchmark measures how many replicas keep their leases when a node is lost, the CPU, memory and disk writes that it
+takes to hold leases, and what happens under overload.
 
-Three nodes share one machine with %d holders, which use a TTL of %v.
+The scenarios **libraries** and **proxies** search for the largest fleet that survives a failure. The others are
+**trials**, without TLS or CPU limits, in which three nodes share one machine with %d holders, which use a TTL of %v.
 Up to %d acquires are in progress or waiting to retry.
 
 A holder normally renews all its leases at once, through a **session**. A lease is **lost** (fenced) when its holder
@@ -27,14 +30,16 @@ Each trial runs one of these scenarios on a new cluster:
 - **10k**, **100k** and **1m** hold that many leases. In **10k-4kb**, each lease also has 4 kB of attributes.
   At the end of 1m, the nodes take a snapshot, a client lists all leases, and the leader is killed and restarted.
 - In **dead-holder**, an additional holder stops, and its leases have to expire.
-- In **5k-holders** and **surge**, each key has its own holder and session, and the holders share connections.
-  In surge, new holders keep arriving.
 - In **standalone** and **overload**, the holders are denied sessions, so they renew each lease separately.
   In overload, they request twice as many leases as the cluster can sustain.
 - In **outage**, the leader and a follower are suspended, so the cluster has no quorum.
 
-The **window** is the measured part of a trial. It starts when all leases are acquired, or in overload and surge,
-when the cluster has reached its limit. If that never happens, it is the time spent trying.`
+The **window** is the measured part of a trial. It starts when all leases are acquired, or in overload,
+when the cluster has reached its limit. If that never happens, it is the time spent trying.
+
+All holders run in one process, the load generator. Its **lag** is the longest time that it took to run a goroutine
+whose timer was due. If that exceeds a fifth of the time that a renewal may take, the generator was short of CPU, and
+the run is **void**.`
 
 var (
 	resourceSection = report.Section{Title: "Resources", Text: `
@@ -47,7 +52,7 @@ etcd runs with one lease per holder, or one per key. Unlike leasenode, it does n
   add up.`}
 
 	leaseSection = report.Section{Title: "Leases and overload", Text: `
-These figures cover the whole trial, except for the last column.
+These figures cover the whole trial, unless a column names the window.
 
 - **Held / wanted** is how many leases the holders had at the end, and how many they tried to hold.
 - **Rejections** are acquires that the cluster refused because it was overloaded.
@@ -59,17 +64,23 @@ The overload trial first finds the cluster's capacity. It is reached when, for t
 held leases grow by under 2 %. Then the window starts. Lost leases and rejections are totals since the trial began.`}
 )
 
-// report renders the results. The error lists the trials that could not start.
-func (c *Suite) report(all results) (_ *report.Report, err error) {
+// report renders the results. The error lists the searches and trials that could not start.
+func (c *Suite) report(searches []search, all results) (_ *report.Report, err error) {
 	text, evaluated := targetTable(all, c.ttl)
 	out := &report.Report{
 		Intro:   fmt.Sprintf(intro, c.holders, c.ttl, c.callers),
-		Body:    text + measurements(all),
+		Body:    text + c.searchTables(searches) + measurements(all),
 		Targets: evaluated,
 	}
 	if c.leaseScale != 1 || c.timeScale != 1 {
 		out.Intro += fmt.Sprintf("\n\n**Scaled run:** leases × %v, durations × %v. The targets are not scaled.",
 			c.leaseScale, c.timeScale)
+	}
+	for _, s := range searches {
+		out.AddVersion(s.version)
+		if s.err != nil {
+			err = errors.Join(err, fmt.Errorf("%s, %s: %w", s.timing.name, s.system, s.err))
+		}
 	}
 	for _, r := range all {
 		out.AddVersion(r.version)
@@ -82,6 +93,9 @@ func (c *Suite) report(all results) (_ *report.Report, err error) {
 
 // measurements renders the tables of all trials, their notes and, if the overload scenario was run, its timeline.
 func measurements(all results) string {
+	if len(all) == 0 {
+		return ""
+	}
 	text := resourceSection.Markdown(2) + resourceTable(all) + leaseSection.Markdown(2) + leaseTable(all)
 	if list := notes(all); list != "" {
 		text += report.Section{Title: "Notes on the trials"}.Markdown(2) + list
@@ -117,7 +131,7 @@ func resourceTable(all results) string {
 func leaseTable(all results) string {
 	table := report.Table{Columns: []string{
 		"scenario", "system", "held / wanted", "time to acquire all", "lost",
-		"rejections", "peak saturation", "peak saturation in the window",
+		"rejections", "peak saturation", "peak saturation in the window", "lag",
 	}}
 	for _, r := range all.started() {
 		s := r.samples.summary()
@@ -134,6 +148,7 @@ func leaseTable(all results) string {
 			count(s.rejections),
 			formatSaturation(s.saturation),
 			formatSaturation(r.window.summary().saturation),
+			r.lag.cell(),
 		)
 	}
 	return table.Markdown()
@@ -143,6 +158,9 @@ func leaseTable(all results) string {
 func notes(all results) (list string) {
 	for _, r := range all {
 		remarks := slices.Clone(r.notes)
+		if r.lag.void() {
+			remarks = append(remarks, "**Void: "+r.lag.String()+".**")
+		}
 		if r.err != nil {
 			remarks = append(remarks, "**Failed: "+strings.ReplaceAll(r.err.Error(), "\n", "; ")+"**")
 		}
@@ -175,8 +193,11 @@ func (all results) started() results {
 	return slices.DeleteFunc(slices.Clone(all), func(r result) bool { return len(r.samples) == 0 })
 }
 
-// systemCell names the system, and marks a trial that did not complete its scenario.
+// systemCell names the system, and marks a trial that is void or did not complete its scenario.
 func (r result) systemCell() string {
+	if r.lag.void() {
+		return r.system + " (**void**)"
+	}
 	if r.err != nil {
 		return r.system + " (**failed**)"
 	}

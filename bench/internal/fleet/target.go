@@ -31,10 +31,10 @@ type target struct {
 // targets lists the performance targets. In a result, samples covers the whole trial, and window only the part
 // that is measured after the preparation.
 func targets(all results, ttl time.Duration) []target {
-	// cpuRatio is the CPU usage relative to another trial. It is NaN if that trial failed or was not run.
+	// cpuRatio is the CPU usage relative to another trial. It is NaN if that trial failed, is void or was not run.
 	cpuRatio := func(reference *result) func(*result) float64 {
 		return func(r *result) float64 {
-			if reference == nil || reference.err != nil {
+			if reference == nil || reference.err != nil || reference.lag.void() {
 				return math.NaN()
 			}
 			return r.window.summary().cores / reference.window.summary().cores
@@ -66,17 +66,18 @@ func targets(all results, ttl time.Duration) []target {
 		{million, "leases lost, even during the snapshot, the listing and the failover", fences, 0, 0},
 		{deadHolder, "seconds until the dead holder's keys are available", recovery, 0, ttl.Seconds() + 2},
 		{deadHolder, "leases lost by other holders", fences, 0, 0},
-		{manyHolders, "leases lost", fences, 0, 0},
 		{overload, "acquires rejected in the window (not the whole trial)", rejections, 1, math.Inf(1)},
 		{overload, "leases lost", fences, 0, 0},
 		{overload, "peak memory in the second half of the window, relative to the first", memoryGrowth, 0, 1.1},
-		{surge, "leases lost", fences, 0, 0},
 		{outage, "seconds until all leases are held again", recovery, 0, 2 * ttl.Seconds()},
 	}
 }
 
 // targetTable evaluates the targets of the scenarios that were run.
 func targetTable(all results, ttl time.Duration) (text string, evaluated report.Targets) {
+	if len(all) == 0 {
+		return "", nil
+	}
 	text = report.Section{Title: "Targets"}.Markdown(2) +
 		report.Header("scenario", "figure", "measured", "target", "result")
 	for _, t := range targets(all, ttl) {
@@ -90,7 +91,10 @@ func targetTable(all results, ttl time.Duration) (text string, evaluated report.
 		if t.min > 0 {
 			goal = fmt.Sprint("≥ ", t.min)
 		}
-		if r.err != nil {
+		if r.lag.void() {
+			measured = "void: " + r.lag.String()
+			verdict = report.Unmeasured
+		} else if r.err != nil {
 			measured = r.err.Error()
 		} else if v := t.figure(r); math.IsNaN(v) {
 			verdict = report.Unmeasured

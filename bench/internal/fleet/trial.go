@@ -28,6 +28,7 @@ type result struct {
 	// recovery is the time from the end of an outage until all leases were held, or from the death of a
 	// holder until its keys were available.
 	recovery time.Duration
+	lag      lag
 }
 
 // trial runs one scenario on one system. It reads its settings from the embedded Suite, and fills in the embedded
@@ -74,7 +75,7 @@ func (t *trial) run(ctx context.Context) error {
 	}
 	defer func() { _ = t.cluster.Close() }()
 
-	t.version = t.cluster.Name() + " " + strings.TrimPrefix(t.cluster.Version(), "leasenode ")
+	t.version = versionOf(t.cluster)
 	if t.system == leasenode {
 		t.admin, err = t.cluster.Target().Leasenode()
 		if err != nil {
@@ -102,12 +103,19 @@ func (t *trial) run(ctx context.Context) error {
 	wg.Go(func() { t.fleet.run(ctx, t.callers) })
 	wg.Go(func() { t.monitor.sampleLoop(ctx) })
 	wg.Go(func() { t.monitor.progressLoop(ctx, t.Progress, t.name()) })
+	var meter lagMeter
+	wg.Go(func() { meter.measureLoop(ctx) })
 	err = t.measure(ctx)
 	if err == nil && t.scenario.finish != nil {
 		err = t.scenario.finish(t, ctx)
 		t.samples = t.monitor.sample()
 	}
+	t.lag = meter.take(libraryTiming(t.ttl))
 	return errors.Join(err, t.cluster.Exited())
+}
+
+func versionOf(c *sut.Cluster) string {
+	return c.Name() + " " + strings.TrimPrefix(c.Version(), "leasenode ")
 }
 
 // measure prepares the scenario, observes it, and stores the samples in t.samples and t.window. The window
