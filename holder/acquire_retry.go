@@ -19,15 +19,21 @@ import (
 // that gives up now must report an unknown outcome. If call 3 returns "held", that doubt is resolved: the calls share a
 // request ID, for which the store would have returned the grant.
 type retryState struct {
-	calledAt   time.Time     // when the latest call began
-	failures   int           // in a row, for the backoff
-	purpose    retry.Purpose // of the next call
-	unknownErr error         // of the latest call that may have been granted, until a response resolves that
+	calledAt   time.Time // when the latest call began
+	failures   int       // in a row, for the backoff
+	lastErr    error     // of the latest call
+	unknownErr error     // of the latest call that may have been granted, until a response resolves that
 }
 
 func (s *retryState) noteCall() { s.calledAt = time.Now() }
 
-func (s *retryState) noteResult(err error) { s.purpose = retry.PurposeAfter(err) }
+// noteResult records the error of a call, and returns it. A rejection stands until its retry is sent.
+func (s *retryState) noteResult(err error) error {
+	if !errors.Is(err, retry.ErrBackingOff) || lease.RetryAfter(s.lastErr) == 0 {
+		s.lastErr = err
+	}
+	return s.lastErr
+}
 
 func (s *retryState) noteUnknown(err error) { s.unknownErr = err }
 

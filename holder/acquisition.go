@@ -114,7 +114,7 @@ func (q *acquisition) attempt(ctx context.Context) (*Lease, error) {
 	}
 
 	g, err := q.callStore(ctx)
-	q.retries.noteResult(err)
+	err = q.retries.noteResult(err)
 	if err != nil {
 		return nil, err
 	}
@@ -143,7 +143,7 @@ func (q *acquisition) callStore(ctx context.Context) (grant, error) {
 	}
 	callCtx, cancel := context.WithTimeout(ctx, h.config.TTL+q.req.Wait)
 	began := h.clock.Monotonic()
-	result, err := h.store.Acquire(retry.For(callCtx, q.retries.purpose), req)
+	result, err := h.store.Acquire(retry.For(callCtx, retry.PurposeAfter(q.retries.lastErr)), req)
 	cancel()
 	observer.finished(err)
 	return grant{call: core.Acquire{Began: began, TTL: q.req.TTL}, result: result}, err

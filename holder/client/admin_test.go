@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/api/leasepb"
@@ -34,4 +35,12 @@ func TestBackupErrorPrefersServerResponse(t *testing.T) {
 	if err := <-failed; err == nil || !strings.Contains(err.Error(), "no leader is known") {
 		t.Errorf("Backup = %v, want the server's error that no leader is known", err)
 	}
+}
+
+func TestBackupEndsWhenClientIsClosed(t *testing.T) {
+	c := dialAddrs(t, closedAddr)
+	require.NoError(t, c.Close())
+	ctx := timeoutContext(t, long)
+	require.ErrorIs(t, c.Backup(ctx, nil), lease.ErrUnavailable)
+	require.NoError(t, ctx.Err())
 }

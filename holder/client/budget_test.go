@@ -96,7 +96,13 @@ func (m *meteredCluster) elect(leader *backend) {
 
 // client returns a client that is given one node, and has to discover the others.
 func (m *meteredCluster) client(t *testing.T) *client.Client {
-	c, err := client.Dial([]string{m.nodes[0].addr}, client.WithDialer(m.dial))
+	return dialWith(t, m.dial, []string{m.nodes[0].addr})
+}
+
+func dialWith(
+	t *testing.T, dial func(context.Context, string) (net.Conn, error), endpoints []string, options ...client.Option,
+) *client.Client {
+	c, err := client.Dial(endpoints, append(options, client.WithDialer(dial))...)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = c.Close() })
 	return c
@@ -154,7 +160,7 @@ func (m *meteredCluster) freeze(nodes ...*backend) {
 // restart ends all faults of the nodes.
 func (m *meteredCluster) restart(nodes ...*backend) {
 	m.kill(nodes...)
-	m.change(nodes, func(h *host) { *h = host{listener: h.listener} })
+	m.change(nodes, func(h *host) { h.conns, h.refuses, h.frozen = nil, false, false })
 	for _, b := range nodes {
 		b.set(func() { b.fault = nil })
 	}
@@ -186,6 +192,25 @@ func (b *backend) Watch(_ *leasepb.WatchRequest, stream leasepb.LeaseService_Wat
 	return nil
 }
 
+// inBackground returns a context and a group for calls that run until the test ends.
+func inBackground(t *testing.T) (context.Context, *sync.WaitGroup) {
+	var all sync.WaitGroup
+	t.Cleanup(all.Wait)
+	return t.Context(), &all
+}
+
+// proxyTiming leaves 2.4 s to get a renewal through.
+func proxyTiming() holder.Config {
+	return holder.Config{TTL: 3500 * time.Millisecond, RenewInterval: 350 * time.Millisecond, Clock: lease.NewSystemClock()}
+}
+
+// holdSettled acquires key with a new holder, waits until the client is settled, and returns the lease's context.
+func holdSettled(t *testing.T, c *client.Client, key string, config holder.Config) context.Context {
+	held := acquire(t, newHolder(t, c, config), key).Context()
+	time.Sleep(2 * settled)
+	return held
+}
+
 // replica is a process that owns, awaits and watches many keys through one client.
 type replica struct {
 	keys            int
@@ -200,13 +225,8 @@ func startReplica(t *testing.T, m *meteredCluster, keys int, config holder.Confi
 	config.Clock = lease.NewSystemClock()
 	h, err := holder.New(c, config)
 	require.NoError(t, err)
-	ctx, cancel := context.WithCancel(t.Context())
-	var all sync.WaitGroup
-	t.Cleanup(func() {
-		cancel()
-		all.Wait()
-		h.Close()
-	})
+	t.Cleanup(h.Close)
+	ctx, all := inBackground(t)
 
 	r := &replica{keys: keys, heardAt: make([]atomic.Int64, 2*keys)}
 	work := func(ctx context.Context, _ *holder.Lease) error {
@@ -325,15 +345,13 @@ func TestFailoverNeedsNoNewConnection(t *testing.T) {
 	}
 }
 
-// The holder has the proxy's timing, which leaves 2.4 s to get a renewal through.
 func TestDroppedConnectionsFenceNothing(t *testing.T) {
 	for _, dropped := range []int{1, 3} {
 		for _, keys := range []int{1, 40} {
 			t.Run(fmt.Sprint(dropped, "/", keys), func(t *testing.T) {
 				bubble.Test(t, func(t *testing.T) {
 					m := startMetered(t)
-					config := holder.Config{TTL: 3500 * time.Millisecond, RenewInterval: 350 * time.Millisecond}
-					r := startReplica(t, m, keys, config)
+					r := startReplica(t, m, keys, proxyTiming())
 					steady, _ := m.during(func() { time.Sleep(30 * time.Second) })
 					requests, dials := m.during(func() {
 						m.dropConnections(m.nodes[:dropped]...)
@@ -353,9 +371,7 @@ func TestDroppedConnectionsFenceNothing(t *testing.T) {
 func TestSlowRenewalsAreNotDoubled(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		m := startMetered(t)
-		h := newHolder(t, m.client(t), holder.Config{
-			TTL: 3500 * time.Millisecond, RenewInterval: 350 * time.Millisecond, Clock: lease.NewSystemClock(),
-		})
+		h := newHolder(t, m.client(t), proxyTiming())
 		l := acquire(t, h, testKey)
 		time.Sleep(settled)
 		steady, _ := m.during(func() { time.Sleep(time.Minute) })
@@ -402,5 +418,72 @@ func TestClientsSpreadTheirReconnections(t *testing.T) {
 			assert.LessOrEqual(t, dials, clients/3, "dials in a quarter of a second")
 		}
 		assert.Equal(t, clients, m.openConnections(restarted))
+	})
+}
+
+func TestCallsThatNeedNoLeaderEarnNothing(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		m := startMetered(t)
+		c := m.client(t)
+		rejectWith(lease.ErrUnavailable, m.nodes...)
+		ctx, all := inBackground(t)
+		all.Go(func() { _, _ = c.Get(ctx, lease.GetRequest{Key: "k"}) })
+		for range 600 {
+			_, err := c.Status(ctx)
+			require.NoError(t, err)
+			time.Sleep(50 * time.Millisecond)
+		}
+		assert.LessOrEqual(t, totalCalls(m.nodes), 30+burst+1, "attempts in 30 s")
+	})
+}
+
+// saturatedStore rejects all acquires of keys other than testKey.
+type saturatedStore struct{ lease.Store }
+
+func (s saturatedStore) Acquire(ctx context.Context, r lease.AcquireRequest) (lease.Result, error) {
+	if r.Key != testKey {
+		return lease.Result{}, &lease.ExhaustedError{Resource: "leases", RetryAfter: time.Second}
+	}
+	return s.Store.Acquire(ctx, r)
+}
+
+// Most of the rejected acquires get no token for many TTLs.
+func TestRejectedAcquiresDelayNoOtherRecovery(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		m := startMetered(t)
+		for _, b := range m.nodes {
+			b.store = saturatedStore{m.store}
+		}
+		c := m.client(t)
+		holdSettled(t, c, testKey, proxyTiming())
+		h := newHolder(t, c, proxyTiming())
+		var acquires sync.WaitGroup
+		defer acquires.Wait()
+		for i := range 100 {
+			acquires.Go(func() {
+				_, err := h.Acquire(timeoutContext(t, time.Minute), fmt.Sprint(i))
+				assert.Equal(t, lease.CodeExhausted, lease.CodeOf(err), err)
+			})
+		}
+		time.Sleep(30 * time.Second)
+
+		m.restart(m.nodes[1])
+		time.Sleep(settled)
+		assert.Equal(t, 1, m.openConnections(m.nodes[1]), "connections to the restarted node")
+		m.elect(m.nodes[1])
+		m.kill(m.nodes[0])
+		assert.Less(t, timeGet(t, c), 500*time.Millisecond)
+	})
+}
+
+func TestElectionCostsNoHandshakeWithFixedEndpoints(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		m := startMetered(t)
+		endpoints := []string{m.nodes[0].addr, m.nodes[1].addr, m.nodes[2].addr}
+		holdSettled(t, dialWith(t, m.dial, endpoints, client.WithFixedEndpoints()), testKey, proxyTiming())
+		rejectWith(lease.ErrUnavailable, m.nodes...)
+		_, dials := m.during(func() { time.Sleep(2 * time.Second) })
+		assert.Zero(t, dials)
+		delayResponses(0, m.nodes...)
 	})
 }

@@ -60,7 +60,7 @@ func (x *exchange[R]) handleSuccess(r attemptResult[R]) {
 
 // noteServed records that the attempt a has got a result or a rejection, which names that leader.
 func (x *exchange[R]) noteServed(a *attempt, leader wire.Leader) {
-	if !x.rpc.quiet { // a node without a leader serves those too
+	if x.route.toLeader() || (a.paid && !x.rpc.quiet) { // a node without a leader serves the other calls too
 		x.conns.reward(a.payment)
 	}
 	if x.rpc.renews {

@@ -182,14 +182,12 @@ func (c *conns) pay(ctx context.Context, priority retry.Priority) (payment, erro
 	return payment{paid: true}, nil
 }
 
-var errBackingOff = fmt.Errorf("%w: not sent, because the client is backing off", lease.ErrUnavailable)
-
 // errNoToken returns the error of a call that has ended while it waited for the budget.
 func (c *conns) errNoToken() error {
 	if latest := c.availability.Latest(); latest != nil {
-		return &retry.LastAttemptError{Err: errBackingOff, Latest: latest}
+		return &retry.LastAttemptError{Err: retry.ErrBackingOff, Latest: latest}
 	}
-	return errBackingOff
+	return retry.ErrBackingOff
 }
 
 // reward credits the budget for an attempt that the cluster has served.

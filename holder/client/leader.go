@@ -21,33 +21,29 @@ type leaderSearch struct {
 	addr         string
 	nextEndpoint int       // without addr, calls try the known addresses from this index
 	failingSince time.Time // when a call to the leader first failed after its latest response, or zero
-	doubt        doubt     // since that response; see silence.go
+	doubtedSince time.Time // the same for any request that has failed or was overdue; see silence.go
 }
 
-// inOutage reports whether retries should try all addresses alike. During an election, the working connections are the
-// best bet. But in an outage, those may lead only to nodes that are partitioned from the rest.
 func (s *leaderSearch) inOutage() bool {
 	return !s.failingSince.IsZero() && time.Since(s.failingSince) >= electionTime
 }
 
 // pick returns the address at which a call starts: the leader if it is known.
-func (c *conns) pick(p payment) string {
+func (c *conns) pick() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.pickLocked(p)
+	return c.pickLocked()
 }
 
-func (c *conns) pickLocked(p payment) string {
-	addrs := c.addressesLocked()
-	switch {
-	case c.leader.addr != "" && c.stateLocked(c.leader.addr) < linkSilent:
+func (c *conns) pickLocked() string {
+	if c.knowsLeaderLocked() {
 		return c.leader.addr
-	case p.paid && c.leader.inOutage():
-		c.leader.nextEndpoint++
-		return addrs[(c.leader.nextEndpoint-1)%len(addrs)]
-	default:
-		return c.rotationLocked(c.leader.nextEndpoint)[0]
 	}
+	return c.rotationLocked(c.leader.nextEndpoint)[0]
+}
+
+func (c *conns) knowsLeaderLocked() bool {
+	return c.leader.addr != "" && c.stateLocked(c.leader.addr) < linkSilent
 }
 
 // rotation returns all addresses, beginning at that index, but those whose connection is in doubt last.
@@ -86,7 +82,7 @@ func (c *conns) noteResponse(l *link, leader wire.Leader) {
 	l.failing = false
 	l.avoided = false
 	l.authenticated = true
-	c.leader.doubt = doubt{}
+	c.leader.doubtedSince = time.Time{}
 	c.leader.failingSince = time.Time{}
 	c.leader.addr = l.addr // this node works, so keep using it unless the hint below names a usable leader
 	c.followHintLocked(leader.APIAddr)
@@ -103,7 +99,7 @@ func (c *conns) noteFailure(l *link, grpcErr error) {
 		c.leader.failingSince = time.Now()
 	}
 
-	if i := slices.Index(c.addressesLocked(), l.addr); i >= 0 && !c.leader.inOutage() {
+	if i := slices.Index(c.addressesLocked(), l.addr); i >= 0 {
 		c.leader.nextEndpoint = i + 1
 	}
 	if c.leader.addr == l.addr {

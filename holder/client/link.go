@@ -2,6 +2,8 @@ package client
 
 import (
 	"context"
+	"math/rand/v2"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -65,7 +67,7 @@ func (l *link) state() linkState {
 	grpcState := l.channel.GetState()
 	closedByPeer := wasConnected && grpcState == connectivity.Idle
 	switch {
-	case l.dropped || closedByPeer || grpcState == connectivity.TransientFailure || l.dialTimedOut():
+	case l.retired || closedByPeer || grpcState == connectivity.TransientFailure || l.dialTimedOut():
 		return linkBroken
 	case l.silentAt == l.channel.bytesReceived():
 		return linkSilent
@@ -102,10 +104,7 @@ func (c *conns) awaitDialBriefly(ctx context.Context, l *link) (ended bool) {
 
 // linkLocked returns the link to addr with that index, and creates it if it is the next. Short calls use index 0.
 func (c *conns) linkLocked(addr string, index int) (*link, error) {
-	if c.closed {
-		return nil, errClientClosed
-	}
-	if index == len(c.current[addr]) {
+	if index >= len(c.current[addr]) {
 		l, err := c.newLinkLocked(addr)
 		if err != nil {
 			return nil, err
@@ -204,11 +203,29 @@ func (c *conns) useLocked(addr string, index int, p payment) (use, error) {
 			return use{link: l, payment: p, via: brokenConn{l.channel}}, nil
 		}
 	}
+	if p.paid && l.state() != linkBroken && c.leader.inOutage() {
+		c.redialOneLocked() // the working connections may lead only to nodes that are partitioned from the rest
+	}
 	l, err = c.connectLocked(addr, index)
 	if err != nil {
 		return use{}, err
 	}
 	return use{link: l, payment: p, via: l.conn}, nil
+}
+
+// redialOneLocked replaces one broken link for short calls, if there is any.
+func (c *conns) redialOneLocked() {
+	for _, addr := range shuffled(slices.Clone(c.addressesLocked())) {
+		if c.stateLocked(addr) == linkBroken {
+			_, _ = c.connectLocked(addr, 0) // an attempt at addr reports the error
+			return
+		}
+	}
+}
+
+func shuffled[T any](s []T) []T {
+	rand.Shuffle(len(s), func(i, j int) { s[i], s[j] = s[j], s[i] })
+	return s
 }
 
 // useLong claims a link to addr for a long call.

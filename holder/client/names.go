@@ -13,8 +13,8 @@ import (
 const lookupTimeout = 100 * time.Millisecond
 
 // nameCache wraps gRPC's DNS resolver, and remembers the last result for each name. When DNS is down, an
-// existing gRPC connection keeps its addresses, but a new one would have none, and a failover needs new
-// connections. So all connections of a client share this cache as a fallback. It is safe for concurrent use.
+// existing gRPC connection keeps its addresses, but a new one would have none, and a broken connection is
+// replaced by a new one. So all connections of a client share this cache as a fallback. It is safe for concurrent use.
 type nameCache struct {
 	resolver.Builder
 	last sync.Map // from name:port to resolver.State

@@ -26,7 +26,7 @@ func (c *conns) beginAttempt(r *route, p payment) (*attempt, error) {
 	targets := r.explicitTargets()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	addrs := c.candidatesLocked(r, targets, p)
+	addrs := c.candidatesLocked(r, targets)
 	if len(addrs) == 0 {
 		return nil, errNoAttemptNow
 	}
@@ -48,7 +48,7 @@ func (c *conns) hasFreeAddress(r *route) bool {
 	targets := r.explicitTargets()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return len(c.candidatesLocked(r, targets, payment{})) > 0
+	return len(c.candidatesLocked(r, targets)) > 0
 }
 
 // explicitTargets returns a copy of the targets, or nil for a call to the leader.
@@ -60,19 +60,16 @@ func (r *route) explicitTargets() []string {
 }
 
 // candidatesLocked returns the addresses for the next attempt of r, the best first.
-func (c *conns) candidatesLocked(r *route, targets []string, p payment) []string {
+func (c *conns) candidatesLocked(r *route, targets []string) []string {
 	var addrs []string
 	switch {
 	case !r.toLeader():
 		addrs = r.leastRecentlyTried(c.workingFirstLocked(targets))
 	case len(r.triedAddrs) == 0:
-		return []string{c.pickLocked(p)}
+		return []string{c.pickLocked()}
 	default:
-		addrs = r.leastRecentlyTried(c.rotationLocked(0))
-		if !c.leader.inOutage() {
-			addrs = c.workingFirstLocked(addrs)
-		}
-		if c.leader.addr != "" && c.stateLocked(c.leader.addr) < linkSilent {
+		addrs = c.workingFirstLocked(r.leastRecentlyTried(slices.Clone(c.addressesLocked())))
+		if c.knowsLeaderLocked() {
 			addrs = slices.Insert(addrs, 0, c.leader.addr)
 		}
 	}
@@ -87,7 +84,7 @@ func (r *route) removeAttempt(ended *attempt) {
 // the mutex of conns.
 func (r *route) awaitsResponseFrom(addr string) bool {
 	return slices.ContainsFunc(r.openAttempts, func(a *attempt) bool {
-		return a.addr == addr && !a.retired && a.state() != linkBroken
+		return a.addr == addr && a.state() != linkBroken
 	})
 }
 

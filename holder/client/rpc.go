@@ -46,7 +46,7 @@ type rpc[R any] struct {
 
 	// How attempts that fail or get no response are reported.
 	onAttempt func(error) // optional
-	quiet     bool        // nobody waits for the call: do not report them, and retry only with spare tokens
+	quiet     bool        // nobody waits for the call: do not report them, spend only spare tokens, and earn none
 
 	// unknownErr is the error of the latest attempt that may have been applied, or nil. [call] starts from it, and
 	// updates it. That matters to [Client.acquire], which can run one rpc again with a new request ID, or continue a

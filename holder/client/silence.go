@@ -1,7 +1,6 @@
 package client
 
 import (
-	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -25,15 +24,13 @@ const (
 	silenceThreshold = 500 * time.Millisecond
 	// maxProbes health checks reach a working node, even if two of five have failed.
 	maxProbes = 3
-	// maxCheckInterval limits the pause between checks, which doubles while something responds to them.
-	maxCheckInterval = 4 * time.Second
+	// The pause between checks is a quarter of the time for which the failure has lasted, up to maxCheckInterval. It
+	// stays below maxSilentInterval while nothing responds, because a partition can end at any time.
+	maxCheckInterval  = 4 * time.Second
+	maxSilentInterval = time.Second
+	// handshakeTime is how long the first unfinished handshake with a node prevents another. It doubles with each.
+	handshakeTime = 2 * time.Second
 )
-
-// doubt is the state of the checks since the leader's latest response.
-type doubt struct {
-	raised bool // a request has failed or was overdue
-	checks int  // those to which something has responded
-}
 
 // noteOverdue records that a response on l is late.
 func (c *conns) noteOverdue(l *link) {
@@ -53,7 +50,9 @@ func (c *conns) markFailing(l *link) {
 
 func (c *conns) markFailingLocked(l *link) {
 	l.failing = true
-	c.leader.doubt.raised = true
+	if c.leader.doubtedSince.IsZero() {
+		c.leader.doubtedSince = time.Now()
+	}
 	wakeup.Signal(c.checkDue)
 }
 
@@ -61,6 +60,12 @@ func (c *conns) isSilent(l *link) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return l.state() == linkSilent
+}
+
+// mayBeBalancerLocked reports whether a new connection to addr may reach another node. Three or more endpoints are
+// taken for nodes, even if those advertise other addresses.
+func (c *conns) mayBeBalancerLocked(addr string) bool {
+	return len(c.endpoints) < 3 && !c.members.isOwnAddress(addr)
 }
 
 // traffic is how many bytes each link had received at some time.
@@ -91,14 +96,14 @@ const (
 func (c *conns) findingSince(before traffic) finding {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.leader.doubt.raised {
+	if c.leader.doubtedSince.IsZero() {
 		return leaderResponds
 	}
 	found := nothingResponds
 	for l := range c.links {
 		switch {
 		case !before.heardOn(l):
-		case c.members.isOwnAddress(l.addr):
+		case !c.mayBeBalancerLocked(l.addr):
 			return nodeResponds
 		default:
 			found = somethingResponds
@@ -109,27 +114,35 @@ func (c *conns) findingSince(before traffic) finding {
 
 // checkLoop checks the connections while attempts fail or are overdue.
 func (c *conns) checkLoop() {
-	for {
+	before := c.trafficSoFar()
+	for c.lifetime.Err() == nil {
 		select {
-		case <-c.checkDue:
-		case <-c.lifetime.Done():
-			return
-		}
-		switch c.check(c.trafficSoFar()) {
-		case leaderResponds:
-		case nothingResponds: // such a check costs no node anything, and a partition can end at any time
-			retry.Sleep(c.lifetime, silenceThreshold)
+		case <-c.checkDue: // the failures continue, so what has arrived during the pause counts too
 		default:
-			retry.Sleep(c.lifetime, c.nextCheckInterval())
+			select {
+			case <-c.checkDue:
+			case <-c.lifetime.Done():
+				return
+			}
+			before = c.trafficSoFar()
 		}
+		found := c.check(before)
+		before = c.trafficSoFar()
+		retry.Sleep(c.lifetime, c.checkInterval(found))
 	}
 }
 
-func (c *conns) nextCheckInterval() time.Duration {
+func (c *conns) checkInterval(found finding) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.leader.doubt.checks++
-	return retry.Doubling(silenceThreshold, maxCheckInterval).Delay(c.leader.doubt.checks - 1)
+	if c.leader.doubtedSince.IsZero() {
+		return 0
+	}
+	limit := maxCheckInterval
+	if found == nothingResponds {
+		limit = maxSilentInterval
+	}
+	return min(time.Since(c.leader.doubtedSince)/4, limit)
 }
 
 // check tries a new connection, unless a node responds on the existing ones.
@@ -143,7 +156,7 @@ func (c *conns) check(before traffic) finding {
 		return found
 	}
 
-	if old := c.replaceable(); old != nil && c.budget.Take(c.lifetime, retry.Urgent) {
+	if old := c.replaceable(); old != nil && c.budget.Take(c.lifetime, retry.Repair) {
 		c.background.Go(func() { c.tryReplacing(old, before) })
 	}
 	return found
@@ -165,7 +178,7 @@ func (c *conns) probeEstablished(before traffic) {
 	}
 	var ended <-chan struct{}
 	for _, l := range links[:min(len(links), maxProbes)] {
-		if !c.budget.Take(c.lifetime, retry.Urgent) || c.findingSince(before) != nothingResponds {
+		if !c.budget.Take(c.lifetime, retry.Repair) || c.findingSince(before) != nothingResponds {
 			return
 		}
 		ended = c.startProbe(l)
@@ -185,18 +198,20 @@ func (c *conns) replaceable() *link {
 	return links[0]
 }
 
-// awaitsHandshakeLocked reports whether the node at addr has accepted a connection, but not completed the handshake. A
-// second would only add to its backlog. But the client's only way to the cluster may lead to another node next time.
+// awaitsHandshakeLocked reports whether the node at addr has recently accepted a connection, but not completed the
+// handshake. Another would probably only add to its backlog.
 func (c *conns) awaitsHandshakeLocked(addr string) bool {
-	if len(c.endpoints) == 1 && !c.members.isOwnAddress(addr) {
-		return false
-	}
+	var latest time.Time
+	patience := handshakeTime / 2
 	for l := range c.links {
 		if l.addr == addr && l.channel.hasSocket() && l.isDialing() {
-			return true
+			patience *= 2
+			if l.dialedAt.After(latest) {
+				latest = l.dialedAt
+			}
 		}
 	}
-	return false
+	return time.Since(latest) < patience && !c.mayBeBalancerLocked(addr)
 }
 
 // shuffledLinks returns the links for short calls that are not broken, and that selectLocked accepts.
@@ -208,8 +223,7 @@ func (c *conns) shuffledLinks(selectLocked func(*link) bool) (links []*link) {
 			links = append(links, l)
 		}
 	}
-	rand.Shuffle(len(links), func(i, j int) { links[i], links[j] = links[j], links[i] })
-	return links
+	return shuffled(links)
 }
 
 // tryReplacing opens a new connection to the address of old. If that works, it replaces old, unless old has turned
@@ -224,15 +238,15 @@ func (c *conns) tryReplacing(old *link, before traffic) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	silent := !before.heardOn(old)
-	mayBeStuck := old.failing && !c.members.isOwnAddress(old.addr)
+	mayBeStuck := old.failing && c.mayBeBalancerLocked(old.addr)
 	if c.closed || old.retired || !trial.isEstablished() || !(silent || mayBeStuck) {
 		c.retireLocked(trial)
 		return
 	}
 	c.dropSilentLocked(before)
-	trial.failing = true // until it has reached the leader
 	c.replaceLocked(0, trial)
 	c.leader.addr = trial.addr
+	c.budget.PassOn() // as for any dial, the token covers an attempt
 }
 
 func (c *conns) dialTrial(addr string) (*link, error) {

@@ -156,3 +156,79 @@ func TestWatchLeavesADroppedConnectionButNotASlowNode(t *testing.T) {
 		})
 	}
 }
+
+// The check of the connections must not queue behind the hedges of all those renewals.
+func TestHoldersThatShareAClientSurviveDroppedConnections(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		m := startMetered(t)
+		c := m.client(t)
+		var held []context.Context
+		for _, key := range "abcdef" {
+			held = append(held, holdSettled(t, c, string(key), proxyTiming()))
+		}
+		m.dropConnections(m.nodes...)
+		time.Sleep(settled)
+		for _, ctx := range held {
+			assert.NoError(t, context.Cause(ctx))
+		}
+	})
+}
+
+// For 3 s, something accepts connections and passes nothing on. Those never recover, but later ones work.
+func TestHungHandshakesDoNotBlockRecovery(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		m := startMetered(t)
+		c := m.client(t)
+		holdSettled(t, c, testKey, proxyTiming())
+		m.freeze(m.nodes...)
+		time.Sleep(3 * time.Second)
+		m.change(m.nodes, func(h *host) { h.frozen = false })
+		assert.Less(t, timeGet(t, c), 6*time.Second)
+	})
+}
+
+// The load balancer takes a second to notice that its first node is partitioned.
+func TestHolderLeavesPartitionedNodeBehindLoadBalancer(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		m := startMetered(t)
+		var target atomic.Int32
+		balance := func(ctx context.Context, _ string) (net.Conn, error) { return m.dial(ctx, m.nodes[target.Load()].addr) }
+		c := dialWith(t, balance, []string{"balancer"}, client.WithFixedEndpoints())
+		held := holdSettled(t, c, testKey, proxyTiming())
+		rejectWith(lease.ErrUnavailable, m.nodes[0])
+		time.Sleep(time.Second)
+		target.Store(1)
+		time.Sleep(settled)
+		assert.NoError(t, context.Cause(held))
+	})
+}
+
+// Only the second connection leads to the partitioned node, so the renewals notice nothing.
+func TestWatchesLeavePartitionedNodeBehindLoadBalancer(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		m := startMetered(t)
+		rejectWith(lease.ErrUnavailable, m.nodes[2])
+		var dials atomic.Int32
+		balance := func(ctx context.Context, _ string) (net.Conn, error) {
+			if n := dials.Add(1); n == 2 {
+				return m.dial(ctx, m.nodes[2].addr)
+			}
+			return m.dial(ctx, m.nodes[0].addr)
+		}
+		c := dialWith(t, balance, []string{"balancer"}, client.WithFixedEndpoints())
+		holdSettled(t, c, testKey, proxyTiming())
+		const watches = 100
+		var served atomic.Int32
+		ctx, all := inBackground(t)
+		for range watches {
+			all.Go(func() {
+				count := sync.OnceFunc(func() { served.Add(1) })
+				for range c.Watch(ctx, lease.WatchRequest{}) {
+					count()
+				}
+			})
+		}
+		time.Sleep(2 * settled)
+		assert.EqualValues(t, watches, served.Load())
+	})
+}

@@ -29,16 +29,24 @@ type slot struct {
 // standingLoop opens the missing connections, and reopens those that have broken.
 func (c *conns) standingLoop() {
 	for retry.Sleep(c.lifetime, minPassInterval+rand.N(maxPassInterval-minPassInterval)) {
-		ctx, cancel := context.WithTimeout(c.lifetime, maxPassInterval)
-		priority := retry.Normal
-		for _, s := range c.planPass() {
-			if !c.budget.Take(ctx, priority) {
-				break
-			}
-			c.establish(s)
-			priority = retry.Spare // addresses that stay unreachable must not empty the budget
+		c.establishAll(c.planPass())
+	}
+}
+
+// establishAll spends only spare tokens after the first, so that addresses that stay unreachable cannot empty the
+// budget.
+func (c *conns) establishAll(missing []slot) {
+	if len(missing) == 0 || !c.budget.Take(c.lifetime, retry.Normal) {
+		return
+	}
+	c.establish(missing[0])
+	ctx, cancel := context.WithTimeout(c.lifetime, maxPassInterval)
+	defer cancel()
+	for _, s := range missing[1:] {
+		if !c.budget.Take(ctx, retry.Spare) {
+			return
 		}
-		cancel()
+		c.establish(s)
 	}
 }
 
@@ -55,13 +63,15 @@ func (c *conns) planPass() (missing []slot) {
 				break
 			}
 			l.avoided = false
+			if l.failing && !c.current[addr][0].failing && c.mayBeBalancerLocked(addr) {
+				c.retireLocked(l) // it leads to a worse node than the first link does
+			}
 			if c.needsEstablishing(l) {
 				missing = append(missing, slot{addr, index})
 			}
 		}
 	}
-	rand.Shuffle(len(missing), func(i, j int) { missing[i], missing[j] = missing[j], missing[i] })
-	return missing
+	return shuffled(missing)
 }
 
 // linksPerAddress returns how many links all waits and watches need if they move to one node.

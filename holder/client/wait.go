@@ -128,7 +128,7 @@ func (w *wait) finalAcquire(ctx context.Context) (lease.Result, error) {
 	}
 	call := acquireCall{req: req, generatedID: w.generatedID, unknownErr: w.outcome.unknownErr}
 	result, err := w.client.acquire(ctx, call)
-	if errors.Is(err, errBackingOff) { // the polls have the better explanation
+	if errors.Is(err, retry.ErrBackingOff) { // the polls have the better explanation
 		return result, w.outcome.canceled(ctx, 0)
 	}
 	return result, err
@@ -205,7 +205,7 @@ func (w *wait) statusWithoutGrant() waitStatus {
 // sendPoll starts a goroutine for the next poll, which the leader may keep in the queue for the given length of time.
 // The outcome arrives on w.events, even if connecting fails.
 func (w *wait) sendPoll(ctx context.Context, length time.Duration, pay payment) error {
-	conn, err := w.client.conns.useLong(w.client.conns.pick(pay), pay)
+	conn, err := w.client.conns.useLong(w.client.conns.pick(), pay)
 	if err != nil {
 		return err
 	}

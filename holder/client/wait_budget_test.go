@@ -25,7 +25,7 @@ import (
 // The nodes are the fakes of backend_test.go, and nodes[0] is the leader. A node's fault function intercepts each call,
 // and applies it by calling serve. In a liveStore, the key "k" is held, and all others are free.
 
-// manyWaits is far more than the hedge budget.
+// manyWaits is far more than the budget.
 const manyWaits = 100
 
 // waitForFreeKeys makes manyWaits concurrent waits, and returns how long they took.

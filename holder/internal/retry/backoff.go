@@ -12,10 +12,10 @@ import (
 const (
 	// MinAttempt is the shortest attempt that is worth making.
 	MinAttempt = 50 * time.Millisecond
-	// InitialDelay and MaxDelay limit the backoff between a holder's calls, which any store needs. A client also
+	// initialDelay and maxDelay limit the backoff between a holder's calls, which any store needs. A client also
 	// applies its [Budget].
-	InitialDelay = 5 * time.Millisecond
-	MaxDelay     = 500 * time.Millisecond
+	initialDelay = 5 * time.Millisecond
+	maxDelay     = 500 * time.Millisecond
 )
 
 // Backoff is an exponential backoff with jitter. It is stateless: the caller counts the retries.
@@ -50,7 +50,7 @@ func (b Backoff) Sleep(ctx context.Context, n int) bool { return Sleep(ctx, b.De
 // callBackoff is the backoff for calls to the cluster. The usual outage is a change of leader, which takes 20
 // to 300 ms. Delays that doubled could make the caller wait twice that long, so these grow by only 20%.
 func callBackoff() Backoff {
-	return Backoff{Initial: InitialDelay, Max: MaxDelay, Multiplier: 1.2, Jitter: 0.5}
+	return Backoff{Initial: initialDelay, Max: maxDelay, Multiplier: 1.2, Jitter: 0.5}
 }
 
 // TimeLeft returns the time until the deadline of ctx: 0 after it, and the maximum without one.
@@ -61,19 +61,19 @@ func TimeLeft(ctx context.Context) time.Duration {
 	return math.MaxInt64
 }
 
-// CallDelay returns the delay before retry n of a call to the cluster, counting from 0.
+// callDelay returns the delay before retry n of a call to the cluster, counting from 0.
 //
 // It leaves at least [MinAttempt] before the deadline of ctx for a last attempt. If there is less, it
 // returns false: the outcome of an attempt without time for a response would be unknown.
-func CallDelay(ctx context.Context, n int) (time.Duration, bool) {
+func callDelay(ctx context.Context, n int) (time.Duration, bool) {
 	left := TimeLeft(ctx) - MinAttempt
-	return min(left, callBackoff().Delay(n)), left >= InitialDelay
+	return min(left, callBackoff().Delay(n)), left >= initialDelay
 }
 
-// Wait waits for [CallDelay]. If there is no time for another attempt, it waits for the end of ctx.
+// Wait waits for [callDelay]. If there is no time for another attempt, it waits for the end of ctx.
 // It returns false if ctx has ended.
 func Wait(ctx context.Context, n int) bool {
-	wait, ok := CallDelay(ctx, n)
+	wait, ok := callDelay(ctx, n)
 	if !ok {
 		<-ctx.Done()
 		return false
@@ -86,7 +86,7 @@ func Wait(ctx context.Context, n int) bool {
 // the latency of a user's request.
 func WaitForOwner(ctx context.Context, n int) bool {
 	backoff := callBackoff()
-	backoff.Max = MaxDelay / 2
+	backoff.Max = maxDelay / 2
 	return backoff.Sleep(ctx, n)
 }
 

@@ -8,16 +8,16 @@ import (
 // Delays are short during a normal election, and then grow to spare a cluster that has no leader.
 func TestCallBackoffGrowsSlowly(t *testing.T) {
 	var elapsed time.Duration
-	for n := 0; callBackoff().ceiling(n) < MaxDelay; n++ {
+	for n := 0; callBackoff().ceiling(n) < maxDelay; n++ {
 		delay := callBackoff().ceiling(n)
-		if elapsed > 3*time.Second || delay > InitialDelay+elapsed/4 {
-			t.Fatalf("delay = %v after %v, want at most InitialDelay plus a quarter of that, and MaxDelay within 3s", delay, elapsed)
+		if elapsed > 3*time.Second || delay > initialDelay+elapsed/4 {
+			t.Fatalf("delay = %v after %v, want at most initialDelay plus a quarter of that, and maxDelay within 3s", delay, elapsed)
 		}
 		elapsed += delay
 	}
 	for n := range 1000 {
-		if got := callBackoff().ceiling(n); got <= 0 || got > MaxDelay {
-			t.Errorf("delay before attempt %d = %v, want positive and at most MaxDelay", n+2, got)
+		if got := callBackoff().ceiling(n); got <= 0 || got > maxDelay {
+			t.Errorf("delay before attempt %d = %v, want positive and at most maxDelay", n+2, got)
 		}
 	}
 }

@@ -9,8 +9,10 @@ import (
 type Priority uint8
 
 const (
-	// Urgent is for renewals, and for the connections that they need.
-	Urgent Priority = iota
+	// Repair is for the checks of silent connections, without which no retry may succeed.
+	Repair Priority = iota
+	// Urgent is for renewals.
+	Urgent
 	// Normal is for all other calls.
 	Normal
 	// Spare is for traffic that can wait. It gets a token only while the bucket is nearly full.
@@ -73,7 +75,7 @@ func (b *bucket) pause(p Priority) time.Duration {
 		return 0
 	}
 	usable := b.tokens
-	if p != Urgent {
+	if p > Urgent {
 		usable -= reserve
 	}
 	shrink := math.Pow(pauseGrowth, min(max(usable, 0), burst))

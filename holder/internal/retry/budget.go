@@ -92,6 +92,18 @@ func (b *Budget) TryTake(p Priority) bool {
 	}
 }
 
+// PassOn gives a token that was already taken to the first urgent or normal caller, if there is one.
+func (b *Budget) PassOn() {
+	b.update(func() {
+		for _, p := range []Priority{Urgent, Normal} {
+			if b.queues[p].Len() > 0 {
+				b.grantLocked(p)
+				return
+			}
+		}
+	})
+}
+
 // Served records that the cluster has served an attempt. A rejection for overload does not count.
 func (b *Budget) Served() { b.update(func() { b.bucket.add(servedReward) }) }
 
@@ -113,6 +125,7 @@ func (b *Budget) update(change func()) {
 				b.timer = time.AfterFunc(wait, func() { b.update(func() {}) })
 				return
 			}
+			b.bucket.take(time.Now(), rand.Float64())
 			b.grantLocked(p)
 		}
 	}
@@ -121,16 +134,15 @@ func (b *Budget) update(change func()) {
 
 // grantLocked gives a token to the first caller with priority p, unless it is the turn of a normal one.
 func (b *Budget) grantLocked(p Priority) {
-	if b.urgentRun >= maxUrgentRun && b.queues[Normal].Len() > 0 {
+	if p == Urgent && b.urgentRun >= maxUrgentRun && b.queues[Normal].Len() > 0 {
 		p = Normal
 	}
 	t := b.queues[p].Remove(b.queues[p].Front()).(*Ticket)
-	b.bucket.take(time.Now(), rand.Float64())
 	t.place = nil
 	close(t.granted)
 	if p == Urgent && b.queues[Normal].Len() > 0 {
 		b.urgentRun++
-	} else {
+	} else if p != Repair {
 		b.urgentRun = 0
 	}
 }

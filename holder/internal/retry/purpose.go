@@ -34,6 +34,9 @@ func PurposeAfter(err error) Purpose {
 	}
 }
 
+// ErrBackingOff means that a call has ended before it got a token.
+var ErrBackingOff = fmt.Errorf("%w: not sent, because the client is backing off", lease.ErrUnavailable)
+
 // ErrSkipped means that an [Optional] call was not sent.
 var ErrSkipped = fmt.Errorf("skipped an optional request: %w", lease.ErrUnavailable)
 
