@@ -296,7 +296,7 @@ func TestOutageCostsOneRequestPerSecond(t *testing.T) {
 					requests, dials := m.during(func() { time.Sleep(onset * time.Second) })
 					assert.LessOrEqual(t, max(requests, dials), 3*keys+burst+reserve+2*onset, "in the onset")
 					requests, dials = m.during(func() { time.Sleep(rest * time.Second) })
-					const paid, renewals = rest * 105 / 100, rest * 31 / 100
+					const paid, renewals = rest + reserve, rest * 31 / 100
 					assert.LessOrEqual(t, requests, paid+renewals, "requests")
 					assert.LessOrEqual(t, dials, paid, "dials")
 					if name == "no leader" || name == "overloaded" {
@@ -311,6 +311,22 @@ func TestOutageCostsOneRequestPerSecond(t *testing.T) {
 			})
 		}
 	}
+}
+
+// Behind a load balancer, some tokens go to new connections, each of which also carries a health check.
+func TestOutageBehindLoadBalancerCostsOneRequestPerSecond(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		m := startMetered(t)
+		balance := func(ctx context.Context, _ string) (net.Conn, error) { return m.dial(ctx, m.nodes[0].addr) }
+		c := dialWith(t, balance, []string{"balancer"}, client.WithFixedEndpoints())
+		rejectWith(lease.ErrUnavailable, m.nodes...)
+		ctx, all := inBackground(t)
+		all.Go(func() { _, _ = c.Get(ctx, lease.GetRequest{Key: "k"}) })
+		time.Sleep(20 * time.Second)
+		requests, dials := m.during(func() { time.Sleep(600 * time.Second) })
+		assert.LessOrEqual(t, dials, 600/4)
+		assert.LessOrEqual(t, requests-dials, 600+reserve)
+	})
 }
 
 // With 40 keys, the waits and watches need further connections.

@@ -46,8 +46,8 @@ const (
 // which is the longer the emptier the bucket is. So if nothing is served, the pauses grow until they equal the time in
 // which a token is refilled, however many callers there are.
 type bucket struct {
-	// tokens is the level at takenAt, plus the rewards since. Invariant: it is not negative, and exceeds capacity only
-	// while callers wait.
+	// tokens is the level at takenAt, plus the rewards since. Invariant: it exceeds capacity only while callers
+	// wait.
 	tokens  float64
 	takenAt time.Time
 	// jitter scales the current pause, so that clients that fail together do not retry together. It averages a little
@@ -59,15 +59,12 @@ func newBucket() bucket { return bucket{tokens: capacity} }
 
 // dueAt returns when a caller with that priority may take a token.
 func (b *bucket) dueAt(p Priority) time.Time {
-	due := b.takenAt.Add(b.pause(p))
-	if p != Spare {
-		return due
+	needed := 1.0
+	if p == Spare {
+		needed += capacity - spareTokens
 	}
-	missing := capacity - spareTokens + 1 - b.tokens
-	if refilled := b.takenAt.Add(time.Duration(missing * float64(refillInterval))); refilled.After(due) {
-		return refilled
-	}
-	return due
+	refill := time.Duration((needed - b.tokens) * float64(refillInterval))
+	return b.takenAt.Add(max(refill, b.pause(p)))
 }
 
 func (b *bucket) pause(p Priority) time.Duration {
@@ -86,7 +83,7 @@ func (b *bucket) pause(p Priority) time.Duration {
 func (b *bucket) take(now time.Time, random float64) {
 	refill := float64(now.Sub(b.takenAt)) / float64(refillInterval)
 	level := max(b.tokens, min(b.tokens+refill, capacity))
-	*b = bucket{tokens: max(level-1, 0), takenAt: now, jitter: 0.8 + random/2}
+	*b = bucket{tokens: level - 1, takenAt: now, jitter: 0.8 + random/2}
 }
 
 // add returns tokens to the bucket, up to its capacity.
