@@ -313,6 +313,23 @@ func TestOutageCostsOneRequestPerSecond(t *testing.T) {
 	}
 }
 
+// The calls could use all tokens, so the health checks must displace some of them.
+func TestHealthChecksInOutageCostTokens(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		m := startMetered(t)
+		c := dialWith(t, m.dial, []string{m.nodes[0].addr}, client.WithHedgeDelay(2*time.Second))
+		timeGet(t, c)
+		delayResponses(time.Hour, m.nodes...)
+		ctx, all := inBackground(t)
+		for range 150 {
+			all.Go(func() { _, _ = c.Get(ctx, lease.GetRequest{Key: "k"}) })
+		}
+		time.Sleep(20 * time.Second)
+		requests, _ := m.during(func() { time.Sleep(200 * time.Second) })
+		assert.LessOrEqual(t, requests, 200+reserve)
+	})
+}
+
 // Behind a load balancer, some tokens go to new connections, each of which also carries a health check.
 func TestOutageBehindLoadBalancerCostsOneRequestPerSecond(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
