@@ -11,6 +11,7 @@ function forwards it by default. A test can replace it, for example to reject al
     self.proxy.intercept = lambda exchange: rejection("FORBIDDEN")
 """
 
+import asyncio
 import contextlib
 import faulthandler
 import http.client
@@ -18,6 +19,8 @@ import http.server
 import json
 import logging
 import os
+import random
+import selectors
 import threading
 import time
 import unittest
@@ -26,6 +29,7 @@ from dataclasses import dataclass
 from unittest import mock
 
 import leasenode
+from leasenode._runtime import cancel_all
 
 URL = os.environ["NODE_URL"]
 WAIT_TIMEOUT = 60
@@ -81,6 +85,9 @@ class Exchange(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
         self.raw = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         self.body = json.loads(self.raw or "{}")
+        if self.path == "/v1/ping":  # sent at random times, and never to be intercepted
+            self.begin(404, {})
+            return
         self.server.seen.append(self)
         with contextlib.suppress(ConnectionError):
             if reply := self.server.intercept(self):
@@ -91,6 +98,33 @@ class Exchange(http.server.BaseHTTPRequestHandler):
 
     def log_message(self, *_):
         pass
+
+
+class VirtualTime(unittest.TestCase):
+    """Runs an event loop that advances self.now instead of sleeping, with repeatable jitter."""
+
+    now = 0
+
+    def run_loop(self, main):
+        def skip(timeout):
+            self.now += timeout + 1e-6
+            return []
+
+        async def cancel_others():
+            while tasks := asyncio.all_tasks() - {asyncio.current_task()}:
+                await cancel_all(tasks)
+
+        random.seed(1)
+        self.enterContext(mock.patch("time.clock_gettime", lambda _: self.now))
+        selector = selectors.SelectSelector()
+        loop = asyncio.SelectorEventLoop(selector)
+        selector.select = skip
+        loop.time = lambda: self.now
+        with asyncio.Runner(loop_factory=lambda: loop) as runner:
+            try:
+                runner.run(main)
+            finally:
+                runner.run(cancel_others())
 
 
 class Case(unittest.TestCase):

@@ -1,15 +1,11 @@
-"""Limits on the load that renewals cause, with fake transports instead of a cluster.
-
-A "hedge" is a second attempt of a request whose first attempt is slow. Hedges cost tokens from a
-bucket that all calls share, so that they add little load to an overloaded cluster.
-"""
+"""Limits on the load that renewals cause, with fake transports instead of a cluster."""
 
 import asyncio
 import json
 import unittest
 from unittest import mock
 
-from leasenode import LeaseError, Record
+from leasenode import Record
 from leasenode._batches import batches
 from leasenode._call import Call
 from leasenode._clock import now
@@ -81,27 +77,6 @@ class RenewerTest(unittest.TestCase):
             asyncio.run(Call(transport, Request("renew-session", lingers=True), 60).run())
         self.assertEqual(transport.send.call_count, 1)
         self.assertEqual(transport.hedges.delay, Hedges().delay)  # still the initial delay
-
-    def test_full_batch_is_hedged_once_and_leaves_a_token(self):
-        """No node responds for 4 s. A hedge of 1,000 renewals takes most of the tokens."""
-        clock = [0]
-        self.enterContext(mock.patch("time.clock_gettime", lambda _: clock[0]))
-        transport = mock.Mock(
-            endpoints=Endpoints(["a", "b", "c"], mock.Mock()),
-            hedges=Hedges(),
-            connections=Connections(),
-        )
-        transport.send = mock.Mock(side_effect=lambda *_, fresh: asyncio.Event().wait())
-
-        async def completed(_, until):
-            """Replaces the wait for attempts. It skips to its end, with no attempt done."""
-            clock[0] = until
-            return await asyncio.sleep(0, [])
-
-        with mock.patch("leasenode._call.completed", completed), self.assertRaises(LeaseError):
-            asyncio.run(Call(transport, Request("renew-batch", {"renewals": [{}] * 1000}), 4).run())
-        self.assertEqual(transport.send.call_count, 2)
-        self.assertIs(transport.hedges.spend(1), True)
 
     def test_batches_fit_in_a_request(self):
         self.assertEqual([len(batch) for batch in batches([grant()] * 1001)], [1000, 1])

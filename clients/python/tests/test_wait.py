@@ -1,38 +1,32 @@
 """Tests that waits for a held key do not overload a slow cluster, in simulated time.
 
 A wait sends a series of "polls": acquires that the leader keeps open for a time, their "length". A
-poll that is sent while an earlier one has no response is a "hedge", and costs a token. All waits
-share a bucket of 10 tokens, which regains one per second.
+poll takes a token unless it is the first, or the latest has returned LEASE_HELD on time. All waits
+share a bucket with a burst of 16 tokens, which regains one per second.
 """
 
 import asyncio
 import itertools
 import math
-import selectors
-import unittest
 from unittest import mock
 
 from leasenode import LeaseError
+from leasenode._budget import Budget
 from leasenode._connections import Connections
 from leasenode._identity import Pin
 from leasenode._request import Request, Response
 from leasenode._retry import Endpoints, Hedges
 from leasenode._wait import Wait
+from support import VirtualTime
 
 
-class WaitTest(unittest.TestCase):
+class WaitTest(VirtualTime):
     def simulate(self, respond, *, waits=100, end=math.inf):
         """Runs concurrent waits until end, and returns the start and the planned end of each poll.
 
         respond(url, length) plays the node. Its result is an error, or None for a grant.
         """
-        self.now = 0
         polls = []
-
-        def skip(timeout):
-            """Replaces the event loop's sleep, and advances the clock instead."""
-            self.now += timeout + 1e-6
-            return []
 
         async def send(url, request, fresh):
             sent = self.now
@@ -50,25 +44,20 @@ class WaitTest(unittest.TestCase):
                 )
             )
 
-        self.enterContext(mock.patch("time.clock_gettime", lambda _: self.now))
         transport = mock.Mock(
             endpoints=Endpoints(["a", "b", "c"], mock.Mock()),
+            budget=Budget(),
             hedges=Hedges(),
             connections=Connections(),
             send=send,
         )
-        selector = selectors.SelectSelector()
-        loop = asyncio.SelectorEventLoop(selector)
-        selector.select = skip
-        loop.time = lambda: self.now
-        with asyncio.Runner(loop_factory=lambda: loop) as runner:
-            runner.run(main())
+        self.run_loop(main())
         return polls
 
-    def test_burst_on_a_slow_cluster_stays_within_the_hedge_budget(self):
+    def test_burst_on_a_slow_cluster_stays_within_the_budget(self):
         """Each response takes 7 s."""
         polls = self.simulate(lambda *_: asyncio.sleep(7))
-        first_polls, initial_tokens, regained_tokens = 100, 10, 7
+        first_polls, initial_tokens, regained_tokens = 100, 16, 7
         self.assertLessEqual(len(polls), first_polls + initial_tokens + regained_tokens)
 
     def test_queued_wait_overlaps_its_polls_with_an_empty_budget(self):
@@ -76,7 +65,7 @@ class WaitTest(unittest.TestCase):
 
         That response shows that the leader keeps up, so later polls are free, and must overlap.
         """
-        self.enterContext(mock.patch.object(Hedges, "spend", return_value=False))
+        self.enterContext(mock.patch.object(Budget, "ticket", lambda *_: asyncio.Future()))
         first, *polls = self.simulate(
             lambda _, length: asyncio.sleep(length, LeaseError("LEASE_HELD", "")), waits=1, end=10
         )
@@ -84,7 +73,7 @@ class WaitTest(unittest.TestCase):
         for (_, end), (start, _) in itertools.pairwise(polls):
             self.assertLess(start, end)
 
-    def test_one_token_moves_all_waits_off_a_silent_node(self):
-        """Node a hangs. Once a hedge succeeds elsewhere, the other waits can leave a for free."""
+    def test_all_waits_leave_a_silent_node(self):
+        """Node a hangs. Each poll that succeeds elsewhere earns the tokens for more."""
         self.simulate(lambda url, _: asyncio.sleep(3600 if url == "a" else 0.01))
         self.assertLess(self.now, 5)

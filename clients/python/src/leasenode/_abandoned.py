@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 from collections.abc import Iterator
 
+from ._budget import not_sent
 from ._call import call_until
 from ._claim import Options
 from ._cleanups import RELEASE_RETRY_DELAY, Cleanups
@@ -83,6 +84,7 @@ class AbandonedAcquires:
         key = options.key
         timeout = max(self._timeout, options.duration)  # at least as long as a grant would last
         retry = repetition_of(request, options, began)
+        retry.cause = not_sent()
 
         # The cleanups of one key take turns. admitted is false if this one's turn comes too late.
         # It then gives up, and its grant, if there is one, keeps the key until the lease expires.
@@ -111,9 +113,8 @@ class AbandonedAcquires:
             await asyncio.sleep(RELEASE_RETRY_DELAY)
             try:
                 # Use a new Request each time, for the reason given in repetition_of.
-                response = await call_until(
-                    self._transport, Request("acquire", retry.body), now() + self._timeout
-                )
+                request = Request("acquire", retry.body, cause=not_sent())
+                response = await call_until(self._transport, request, now() + self._timeout)
                 self._release(response, options)
             except LeaseError as error:
                 if is_transient(error):

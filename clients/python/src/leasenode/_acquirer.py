@@ -7,6 +7,7 @@ from ._abandoned import AbandonedAcquires
 from ._call import call_until
 from ._claim import Options
 from ._clock import now
+from ._errors import LeaseError
 from ._records import JSON
 from ._request import Request, Response
 from ._transport import Transport
@@ -24,8 +25,8 @@ class Acquirer:
         self._abandoned = abandoned
         self._timeout = timeout
 
-    async def request(self, options: Options, began: float) -> Response:
-        """Acquires the key, with one request ID for all attempts.
+    async def request(self, options: Options, began: float, cause: LeaseError | None) -> Response:
+        """Acquires the key, with one request ID for all attempts. See Request for cause.
 
         This client's callers for a key take turns in `queue`. If the outcome stays unknown,
         `_abandoned.watching` starts to free the grant that the acquire may have left.
@@ -35,7 +36,7 @@ class Acquirer:
             "ttl_ms": math.ceil(options.duration * 1000),
             "request_id": secrets.token_hex(16),
         }
-        request = Request("acquire", self._fields | body)
+        request = Request("acquire", self._fields | body, cause=cause)
         queue = self._transport.queue(options.key)
 
         end = began + options.wait
@@ -60,4 +61,5 @@ class Acquirer:
         response = await wait.run(began=began, end=began + options.wait)
         if response:
             return response
+        request.cause = None  # the caller's time is up, so it must not queue for a token
         return await call_until(self._transport, request, now() + self._timeout)

@@ -15,7 +15,7 @@ from ._errors import LeaseError, parse_error
 from ._grant import Grant
 from ._records import JSON, Record, parse_record
 from ._request import Request, Results
-from ._retry import backoff
+from ._retry import requested_delay
 from ._timing import MAX_TTL
 from ._transport import Transport
 
@@ -62,8 +62,13 @@ def release_item(grant: Grant) -> JSON:
     return grant.name | {"keep_ms": math.ceil(keep * 1000)}
 
 
-async def release(transport: Transport, grants: list[Grant], timeout: float) -> None:
-    """Releases fenced leases. Retries overload rejections, and raises the first other failure."""
+async def release(
+    transport: Transport, grants: list[Grant], timeout: float, cause: LeaseError | None
+) -> None:
+    """Releases fenced leases. Retries overload rejections, and raises the first other failure.
+
+    See Request for cause.
+    """
     end = now() + timeout
     while True:
         for grant in grants:
@@ -73,7 +78,7 @@ async def release(transport: Transport, grants: list[Grant], timeout: float) -> 
                 grant.nothing_to_release = True
 
         pending = [grant for grant in grants if not grant.nothing_to_release]
-        calls = [release_batch(transport, batch, end) for batch in batches(pending)]
+        calls = [release_batch(transport, batch, end, cause) for batch in batches(pending)]
         outcomes = await asyncio.gather(*calls, return_exceptions=True)
         errors = [outcome for outcome in outcomes if outcome]
         if not errors:
@@ -82,19 +87,22 @@ async def release(transport: Transport, grants: list[Grant], timeout: float) -> 
         error = errors[0]
         if not isinstance(error, LeaseError) or not error.retry_after:
             raise error
-        delay = backoff(0, error)
+        delay = requested_delay(error)
         if now() + delay >= end:
             raise error
+        cause = error
         await asyncio.sleep(delay)
 
 
-async def release_batch(transport: Transport, batch: list[Grant], end: float) -> LeaseError | None:
+async def release_batch(
+    transport: Transport, batch: list[Grant], end: float, cause: LeaseError | None
+) -> LeaseError | None:
     """Makes one call, and sets nothing_to_release on the leases that have ended.
 
     If any lease is left, returns the error of the last such lease.
     """
     body = {"releases": [release_item(grant) for grant in batch]}
-    request = Request("release-batch", body, parse=batch_parser(len(batch)))
+    request = Request("release-batch", body, parse=batch_parser(len(batch)), cause=cause)
     response = await Call(transport, request, end - now()).run()
 
     error = None

@@ -9,20 +9,20 @@ replaces a failed one. A hedge is an extra attempt that is sent while a slow one
             A is marked as "silent", so that other calls avoid it too.
 
 A call also ends when its time is up, or after a "rejection": an error that a retry would only
-repeat, such as LEASE_HELD. See docs/internals/client-retries.md.
+repeat, such as LEASE_HELD. Retries and hedges wait for a token; see _budget.py.
 """
 
 import asyncio
-import enum
 import math
-from collections.abc import Collection, Coroutine
+from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Any
 
+from ._budget import Priority, Ticket
 from ._clock import MAX_SLEEP, now
 from ._errors import UNSERVED, LeaseError, is_conclusive
 from ._request import Request, Response
-from ._retry import Endpoints, backoff
+from ._retry import Endpoints, requested_delay
 from ._transport import Transport
 
 MAX_OPEN_ATTEMPTS = 8
@@ -36,11 +36,12 @@ MIN_LINGERING_HEDGE_DELAY = 0.5
 Task = asyncio.Task[Response | LeaseError]
 
 
-async def completed(tasks: Collection[Task], until: float) -> list[Task]:
-    """Waits until a task finishes or the time is up. Returns the finished tasks in order."""
+async def completed(tasks: Collection[Task], until: float, ticket: Ticket | None) -> list[Task]:
+    """Waits until a task or the ticket is done, or the time is up. Returns the finished tasks."""
     timeout = min(MAX_SLEEP, max(0, until - now()))
-    if tasks:
-        await asyncio.wait(tasks, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
+    awaited: list[asyncio.Future[Any]] = [*tasks, ticket] if ticket else [*tasks]
+    if awaited:
+        await asyncio.wait(awaited, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
     else:
         await asyncio.sleep(timeout)
     return [task for task in tasks if task.done()]
@@ -64,12 +65,7 @@ def no_auth_token_error() -> LeaseError:
 class Attempt:
     url: str
     began: float
-
-
-class AttemptKind(enum.Enum):
-    FIRST = enum.auto()
-    RETRY = enum.auto()
-    HEDGE = enum.auto()
+    paid: bool
 
 
 class Failures:
@@ -111,10 +107,7 @@ class Call:
         self._next_attempt_at = self._began
         self._open_attempts: dict[Task, Attempt] = {}
         self._tried_at: dict[str, float] = {}  # by endpoint
-        # A large batch of renewals is expensive to repeat, so it starts with a longer backoff. The
-        # weight is 0 for most requests, and 8 for a batch of 1,000.
-        self._backoff_step = 2 * request.weight
-        self._next_kind = AttemptKind.FIRST
+        self._ticket: Ticket | None = None  # for the next attempt
         no_response = request.unanswered(self._endpoints.order[0], "no response")
         self._failures = Failures(self._endpoints, no_response)
 
@@ -135,6 +128,8 @@ class Call:
 
     def _give_up(self) -> LeaseError:
         """Returns the error of a call in which no attempt has succeeded."""
+        if self._request.cause and not self._tried_at:
+            return self._request.final_error(self._request.cause)
         still_awaits_token = self._open_attempts and not self._request.maybe_sent
         if still_awaits_token:
             return no_auth_token_error()
@@ -144,13 +139,23 @@ class Call:
 
     async def _send_until_rejected(self) -> Response | None:
         """Makes attempts until one succeeds, one is rejected, or the time is up."""
-        while not self._failures.rejection and now() < self._end:
-            if now() >= self._next_attempt_at:
-                self._attempt_if_allowed()
-            response = await self._receive(until=min(self._next_attempt_at, self._end))
-            if response:
-                return response
-        return None
+        if not self._request.cause and now() < self._end:
+            self._start_attempt(paid=False)
+        try:
+            while not self._failures.rejection and now() < self._end:
+                if self._ticket and self._ticket.done():
+                    self._ticket = None
+                    self._start_attempt(paid=True)
+                elif now() >= self._next_attempt_at:
+                    self._request_attempt()
+                response = await self._receive(until=min(self._next_attempt_at, self._end))
+                if response:
+                    return response
+            return None
+        finally:
+            if self._ticket:
+                self._ticket.cancel()
+            self._ticket = None
 
     async def _await_open_attempts(self) -> Response | None:
         """After a rejection, waits for the attempts that may still succeed."""
@@ -162,13 +167,15 @@ class Call:
 
     async def _receive(self, until: float) -> Response | None:
         """Handles the next attempts that finish, and returns the first success among them."""
-        finished = await completed(self._open_attempts, until)
+        finished = await completed(self._open_attempts, until, self._ticket)
         for task in finished:
             attempt = self._open_attempts.pop(task)
             outcome = task.result()
             if isinstance(outcome, Response):
+                self._transport.budget.earn(None, paid=attempt.paid)
                 self._measure(attempt)
                 return outcome
+            self._transport.budget.earn(outcome, paid=attempt.paid)
             self._handle_error(attempt, outcome)
         return None
 
@@ -177,46 +184,38 @@ class Call:
         if self._request.maybe_sent and self._open_attempts:
             self._request.maybe_applied = True
 
-    def _attempt_if_allowed(self) -> None:
-        """Starts another attempt if one is allowed, and plans the one after it."""
-        time_left = self._end - now()
-        delay = self._hedge_delay(time_left)
-        self._next_attempt_at = now() + delay
+    def _request_attempt(self) -> None:
+        """Queues for the token of a retry or a hedge, if one is allowed."""
+        delay = self._hedge_delay()
         self._report_overdue(delay)
+        self._next_attempt_at = now() + delay if self._open_attempts else math.inf
+        if not self._ticket and self._choose_endpoint():
+            self._ticket = self._transport.budget.ticket(self._priority())
 
-        if len(self._open_attempts) >= MAX_OPEN_ATTEMPTS:
-            return
-        is_first = not self._tried_at
-        if not is_first and time_left < MIN_ATTEMPT:
-            return
+    def _priority(self) -> Priority:
+        request = self._request
+        if request.renewal:
+            return Priority.URGENT
+        was_rejected = request.cause and request.cause.retry_after and not self._tried_at
+        return Priority.SPARE if was_rejected and request.path == "acquire" else Priority.NORMAL
+
+    def _start_attempt(self, *, paid: bool) -> None:
+        """Starts an attempt if one is allowed, and plans a hedge."""
+        self._next_attempt_at = now() + self._hedge_delay()
         url = self._choose_endpoint()
         if not url:
             return
-        if self._next_kind is AttemptKind.HEDGE:
-            self._hedge(url)
-        else:
-            self._start_attempt(url, self._transport.send(url, self._request, fresh=False))
+        # If url is busy, no endpoint has responded, so the pooled connections may be dead.
+        fresh = url in self._busy_urls() or (paid and self._endpoints.take_redial(url))
+        self._tried_at[url] = now()
+        task = asyncio.create_task(self._transport.send(url, self._request, fresh=fresh))
+        self._open_attempts[task] = Attempt(url, now(), paid)
 
-    def _hedge(self, url: str) -> None:
-        """Starts a hedge, if the budget that limits the hedges of all calls can pay for it."""
-        busy = self._busy_urls()
-        # Only a hedge that duplicates work costs tokens. A silent endpoint is probably not working
-        # on the request.
-        duplicates_work = url in busy or any(other not in self._endpoints.silent for other in busy)
-        if duplicates_work:
-            cost = 1 + self._request.weight
-            paid = self._transport.hedges.spend(cost)
-            if not paid:
-                return
-        # If an attempt is still open, its connection may be dead, so use a new one.
-        self._start_attempt(url, self._transport.send(url, self._request, fresh=bool(busy)))
-
-    def _hedge_delay(self, time_left: float) -> float:
-        """Returns how long to wait before a hedge, in a call that ends in time_left seconds."""
+    def _hedge_delay(self) -> float:
         delay = self._transport.hedges.delay
         if self._request.lingers:
             delay = max(MIN_LINGERING_HEDGE_DELAY, delay)
-        delay = min(delay, time_left / 3)  # leave most of the time for further attempts
+        delay = min(delay, (self._end - now()) / 3)  # leave most of the time for further attempts
         return max(MIN_ATTEMPT, delay)
 
     def _report_overdue(self, delay: float) -> None:
@@ -242,7 +241,10 @@ class Call:
         }
 
     def _choose_endpoint(self) -> str | None:
-        """Returns the endpoint that was tried least recently, or None if all are busy."""
+        """Returns the endpoint that was tried least recently, or None if no attempt is allowed."""
+        out_of_time = self._tried_at and self._end - now() < MIN_ATTEMPT
+        if out_of_time or len(self._open_attempts) >= MAX_OPEN_ATTEMPTS:
+            return None
         redial_after = self._endpoints.redial  # half a second for each endpoint
         busy = self._busy_urls()
         # Silent endpoints come last, but only early in the call. If it takes longer, one of them
@@ -260,13 +262,6 @@ class Call:
                 return url
         return None
 
-    def _start_attempt(self, url: str, sending: Coroutine[Any, Any, Response | LeaseError]) -> None:
-        self._next_kind = AttemptKind.HEDGE  # unless an attempt fails first
-        self._tried_at[url] = now()
-        attempt = Attempt(url, now())
-        task = asyncio.create_task(sending)
-        self._open_attempts[task] = attempt
-
     def _measure(self, winner: Attempt) -> None:
         """Records the winner's latency, and marks the endpoints that it has overtaken as silent."""
         if not self._request.lingers:
@@ -283,7 +278,7 @@ class Call:
             self._measure(attempt)
             self._end_soon(latency=now() - attempt.began)
         if not self._failures.rejection:
-            self._plan_retry(error)
+            self._next_attempt_at = now() + requested_delay(error)
 
     def _end_soon(self, latency: float) -> None:
         """Shortens the call after a conclusive rejection.
@@ -293,11 +288,6 @@ class Call:
         """
         self._end = min(self._end, now() + latency + self._transport.hedges.delay)
 
-    def _plan_retry(self, error: LeaseError) -> None:
-        self._next_kind = AttemptKind.RETRY
-        self._next_attempt_at = now() + backoff(self._backoff_step, error)
-        self._backoff_step += 1
-
 
 async def call_until(transport: Transport, request: Request, end: float) -> Response:
     """Makes a call, and repeats it until end while the cluster says to retry later."""
@@ -305,7 +295,8 @@ async def call_until(transport: Transport, request: Request, end: float) -> Resp
         try:
             return await Call(transport, request, end - now()).run()
         except LeaseError as error:
-            delay = backoff(0, error)
+            delay = requested_delay(error)
             if not error.retry_after or now() + delay >= end:
                 raise
+            request.cause = error
         await asyncio.sleep(delay)

@@ -10,6 +10,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from ._batches import release
+from ._budget import not_sent
 from ._errors import LeaseError, is_transient
 from ._grant import Grant
 from ._transport import Transport
@@ -50,7 +51,7 @@ class Cleanups:
 
     def retry_overdue_now(self) -> None:
         """Starts a cleanup for the overdue leases, so that a shutdown waits for one more try."""
-        self.start_release(list(self._overdue), self._timeout)
+        self.start_release(list(self._overdue), self._timeout, paid=True)
 
     def stop_retries(self) -> None:
         """Leaves overdue releases to expire, now and in the future."""
@@ -59,9 +60,12 @@ class Cleanups:
         if self._release_loop_task:
             self._release_loop_task.cancel()
 
-    def start_release(self, grants: list[Grant], timeout: float) -> asyncio.Task[None]:
-        """Starts to release leases that are already fenced."""
-        return self.start(release(self._transport, grants, timeout), grants)
+    def start_release(
+        self, grants: list[Grant], timeout: float, *, paid: bool = False
+    ) -> asyncio.Task[None]:
+        """Starts to release leases that are already fenced. If paid, that waits for a token."""
+        cause = not_sent() if paid else None
+        return self.start(release(self._transport, grants, timeout, cause), grants)
 
     def start(self, work: Coroutine[Any, Any, None], grants: list[Grant]) -> asyncio.Task[None]:
         """Runs work as a cleanup. grants are the leases that it releases."""
@@ -112,7 +116,7 @@ class Cleanups:
             await asyncio.sleep(RELEASE_RETRY_DELAY)
             grants = list(self._overdue)
             try:
-                await release(self._transport, grants, self._timeout)
+                await release(self._transport, grants, self._timeout, not_sent())
             except LeaseError as error:
                 if is_transient(error):
                     continue

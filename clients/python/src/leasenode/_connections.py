@@ -1,7 +1,8 @@
-"""The connection pool; see "Silent connections" in docs/internals/client-retries.md.
+"""The connection pool. A connection carries one request at a time.
 
-Requests normally use one shared pool of connections. A "fresh" request gets an empty pool of its
-own, and so a new connection, typically because an earlier request is getting no response.
+Requests normally use the shared pool of connections. It has a separate part for renewals, so that
+other requests cannot take their connection. A "fresh" request gets an empty pool of its own, and so
+a new connection, typically because an earlier request is getting no response.
 
 A "long read" is a request on which silence is normal: a watch, or an acquire that waits for a key.
 """
@@ -10,16 +11,38 @@ import asyncio
 import contextlib
 import json
 import math
-from collections import Counter
+import weakref
+from collections import Counter, defaultdict
 from collections.abc import AsyncIterator
+from typing import Any
 
 import aiohttp
+from yarl import URL
 
 from ._clock import now
 
 CONNECT_TIMEOUT = 20.0
+IDLE_TIMEOUT = 50.0  # less than a node's 2 min, and the 60 s of common proxies
 REPLACE_INTERVAL = 5.0  # the minimum time between replacements of the pool
 SLOW_RESPONSE = 0.1  # a pooled response that takes this long shows a slow but live connection
+
+
+class Connector(aiohttp.TCPConnector):
+    """A connector that remembers its connections, so that they can be counted."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            limit=0,  # with a limit, calls would queue behind polls and watches
+            keepalive_timeout=IDLE_TIMEOUT,
+            use_dns_cache=False,
+            resolver=aiohttp.ThreadedResolver(),
+        )
+        self.protocols: defaultdict[object, weakref.WeakSet[Any]] = defaultdict(weakref.WeakSet)
+
+    async def connect(self, req: aiohttp.ClientRequest, *args: Any, **options: Any) -> Any:
+        connection = await super().connect(req, *args, **options)
+        self.protocols[req.url.host, req.url.port].add(connection.protocol)
+        return connection
 
 
 class Connections:
@@ -40,19 +63,32 @@ class Connections:
     def __init__(self) -> None:
         self.replaced_at = -math.inf  # when the shared pool was last replaced
         self._slow_response_at = -math.inf  # when the pool last proved to be slow rather than dead
-        self._shared: aiohttp.ClientSession | None = None
+        self._shared: dict[bool, aiohttp.ClientSession] = {}  # by whether it is for renewals
         self._requests: Counter[aiohttp.ClientSession] = Counter()  # open requests, by pool
         self._long_reads: dict[asyncio.Timeout, float] = {}  # with their start times
 
+    def wanted(self, *, renewal: bool) -> int:
+        """Returns how many connections to keep to each node: enough for two polls and a watch."""
+        return 1 if renewal else min(3, 1 + len(self._long_reads))
+
+    def count(self, url: str, *, renewal: bool) -> int:
+        """Returns how many shared connections to url are open, whether idle or in use."""
+        pool = self._shared.get(renewal)
+        if not pool or not isinstance(pool.connector, Connector):
+            return 0
+        address = URL(url)
+        protocols = pool.connector.protocols[address.host, address.port]
+        return sum(protocol.is_connected() for protocol in protocols)
+
     @contextlib.asynccontextmanager
-    async def pool(self, *, fresh: bool) -> AsyncIterator[aiohttp.ClientSession]:
+    async def pool(self, *, fresh: bool, renewal: bool) -> AsyncIterator[aiohttp.ClientSession]:
         """Provides the shared pool for one request, or an empty one if fresh is set."""
         if fresh:
             pool = new_pool()
         else:
-            if not self._shared:
-                self._shared = new_pool()
-            pool = self._shared
+            if renewal not in self._shared:
+                self._shared[renewal] = new_pool()
+            pool = self._shared[renewal]
 
         self._requests[pool] += 1
         try:
@@ -70,7 +106,7 @@ class Connections:
     def _find_unused(self) -> aiohttp.ClientSession | None:
         """Returns a pool that has no open request and will get none."""
         for pool, requests in self._requests.items():
-            if requests == 0 and pool is not self._shared:
+            if requests == 0 and pool not in self._shared.values():
                 return pool
         return None
 
@@ -113,7 +149,7 @@ class Connections:
         """
         until_replacement = self.replaced_at + REPLACE_INTERVAL - now()
         if until_replacement <= 0:
-            self._shared = None
+            self._shared = {}
             self.replaced_at = now()
 
         # Shorten the long reads even if the pool is kept, because no later call may come.
@@ -133,11 +169,8 @@ class Connections:
 
 
 def new_pool() -> aiohttp.ClientSession:
-    # With a connection limit, renewals would queue behind polls and watches.
     return aiohttp.ClientSession(
-        connector=aiohttp.TCPConnector(
-            limit=0, use_dns_cache=False, resolver=aiohttp.ThreadedResolver()
-        ),
+        connector=Connector(),
         timeout=aiohttp.ClientTimeout(connect=CONNECT_TIMEOUT),
         cookie_jar=aiohttp.DummyCookieJar(),
         json_serialize=lambda body: json.dumps(body, ensure_ascii=False),

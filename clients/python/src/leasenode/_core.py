@@ -200,14 +200,16 @@ class Core:
         options = claim.options
         began = now()
         retry_until = began + max(options.wait, self._timeout)
+        cause = None
         while True:
             try:
-                response = await self._acquirer.request(options, began)
+                response = await self._acquirer.request(options, began, cause)
                 return await self._accept(claim, response, renewer)
             except LeaseError as error:
                 # LEASE_LOST means that a grant has ended unused, so a new request may succeed.
                 if error.reason != "LEASE_LOST" or now() >= retry_until:
                     raise
+                cause = error
 
     async def _accept(self, claim: Claim, response: Response, renewer: Renewer) -> Grant:
         """Starts to renew a new grant. If it arrived past its deadline, releases it and raises."""
@@ -260,12 +262,13 @@ class Core:
     def _start_release(self, grants: list[Grant]) -> asyncio.Task[None]:
         """Fences the leases, and starts a cleanup that tries to release them until they expire."""
         timeout = self._timeout
+        none_is_held = all(grant.fence() for grant in grants)  # they are lost, or released before
         for grant in grants:
             grant.end(RELEASED, "it was released")
             if claim := self._grants.get(grant):
                 timeout = max(timeout, claim.options.duration)
                 self._prepare_release(grant, claim)
-        return self._cleanups.start_release(grants, timeout)
+        return self._cleanups.start_release(grants, timeout, paid=none_is_held)
 
     def _prepare_release(self, grant: Grant, claim: Claim) -> None:
         """Stops renewing and tracking a lease that is about to be released."""

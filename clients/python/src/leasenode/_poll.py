@@ -12,19 +12,17 @@ A poll is "overdue" if it has no response well after it should have ended.
 """
 
 import math
-from collections.abc import Collection
 from dataclasses import dataclass
 
+from ._budget import Budget, Priority, Ticket
 from ._clock import now
 from ._errors import LeaseError
-from ._retry import backoff
-from ._transport import Transport
+from ._retry import requested_delay
 
 MIN_POLL = 0.01
 MAX_POLL = 10.0
-FIRST_POLL = 0.25  # the length of the first poll, and of the first after a failure
+FIRST_POLL = 0.25  # the length of the first poll
 NEXT_POLL_SHARE = 0.75  # the next poll is sent after this share of a poll's length
-BUDGET_INTERVAL = 0.25  # how soon a wait asks the PollBudget again after a denial
 
 
 @dataclass
@@ -37,59 +35,50 @@ class Poll:
 
 
 class PollBudget:
-    """Keeps a wait from piling up polls at a slow leader.
+    """Decides which polls of a wait take a token from the client's budget. For a new wait:
 
-    If the leader is slow, a poll that is sent while another is open only adds to its load. Such a
-    poll is a "hedge". It costs a token from a bucket that all calls share, and is denied if the
-    bucket is empty. For a new wait:
-
-    1. Poll 1 is free, because no other poll is open.
+    1. Poll 1 is free, as a first attempt.
     2. Poll 2 takes a token, because nothing shows yet that the leader has handled poll 1.
-    3. Poll 1 returns LEASE_HELD on time, so the leader keeps up. The token is refunded.
-    4. Further polls are free, until one fails or is overdue.
-
-    See "Waiters" in docs/internals/client-retries.md.
+    3. Poll 1 returns LEASE_HELD on time, which "confirms" the wait, and earns the token back.
+    4. Further polls are free, until one fails, is overdue, or stays open beside its successor.
     """
 
-    def __init__(self, transport: Transport) -> None:
-        self._endpoints = transport.endpoints
-        self._hedges = transport.hedges
-        self._leader_keeps_up = False  # the newest poll with an outcome got LEASE_HELD on time
+    def __init__(self, budget: Budget, *, first_is_free: bool) -> None:
+        self.ticket: Ticket | None = None  # set while a poll is due, but has no token
+        self.paid = False  # a poll has taken a token, which is not earned back yet
+        self._budget = budget
+        self._first_is_free = first_is_free
+        self._priority = Priority.NORMAL
+        self._confirmed = False  # the newest poll with an outcome got LEASE_HELD on time
         self._newest_outcome_began = -math.inf  # when that poll began
-        self._latest_poll_paid = False
 
-    def charge(self, open_polls: Collection[Poll]) -> bool:
-        """Pays for another poll if it is a hedge. Reports whether it may be sent."""
-        hedge = self._is_hedge(open_polls)
-        if hedge:
-            paid = self._hedges.spend(1)
-            if not paid:
+    def admit(self, *, expected_responses: int) -> bool:
+        """Reports whether a poll that is due may be sent. If not, call it again after `ticket`."""
+        leader_keeps_up = self._confirmed and expected_responses <= 1
+        if not (self._first_is_free or leader_keeps_up):
+            self.ticket = self.ticket or self._budget.ticket(self._priority)
+            if not self.ticket.done():
                 return False
-        self._latest_poll_paid = hedge
+            self.paid = True
+        self._first_is_free = False
+        self.leave_queue()
         return True
 
-    def _is_hedge(self, open_polls: Collection[Poll]) -> bool:
-        if self._leader_keeps_up:
-            return False
-        # A poll at a silent endpoint probably adds no load, so it does not count as open.
-        silent_urls = {poll.url for poll in open_polls if self._is_at_silent_endpoint(poll)}
-        return any(poll.url not in silent_urls for poll in open_polls)
+    def leave_queue(self) -> None:
+        if self.ticket:
+            self.ticket.cancel()
+        self.ticket = None
 
-    def _is_at_silent_endpoint(self, poll: Poll) -> bool:
-        """Reports whether the poll's endpoint has stopped responding, while another one works."""
-        expected_end = poll.began + poll.length
-        return poll.overdue and self._endpoints.is_silent_since(poll.url, expected_end)
-
-    def record_outcome(self, poll: Poll, error: LeaseError) -> None:
-        """Records that a poll has ended without a grant, or is overdue."""
+    def record_outcome(self, poll: Poll, error: LeaseError | None) -> None:
+        """Records that a poll has ended, with a grant if error is None, or is overdue."""
+        self._budget.earn(error, paid=self.paid and not poll.overdue)
         if poll.began < self._newest_outcome_began:
             return  # the outcome of a newer poll is already known
         self._newest_outcome_began = poll.began
-        self._leader_keeps_up = error.reason == "LEASE_HELD" and not poll.overdue
-        if self._leader_keeps_up and self._latest_poll_paid:
-            # The latest poll was no duplicate after all: the wait needs it to stay in the queue.
-            self._latest_poll_paid = False
-            self._hedges.refund()
+        self._priority = Priority.SPARE if error and error.retry_after else Priority.NORMAL
+        self._confirmed = bool(error and error.reason == "LEASE_HELD" and not poll.overdue)
+        if self._confirmed:
+            self.paid = False
 
 
 class PollSchedule:
@@ -98,28 +87,17 @@ class PollSchedule:
     def __init__(self, start: float) -> None:
         self.next_at = start
         self.max_length = FIRST_POLL
-        self._failures = 0
-        self._denied = False  # a poll is due, but the budget has denied it
 
     def on_sent(self, length: float) -> None:
-        self._denied = False
         self.next_at = now() + length * NEXT_POLL_SHARE
         self.max_length = MAX_POLL
 
-    def on_denied(self) -> None:
-        self._denied = True
-        self.next_at = now() + BUDGET_INTERVAL
-
     def on_held(self, open_polls: int) -> None:
-        """Handles LEASE_HELD. The next poll is sent sooner if it was denied, or none is open."""
-        self._failures = 0
-        if self._denied:
-            self.next_at = now()
-        elif open_polls == 0:
+        """Handles LEASE_HELD. The next poll is sent sooner if none is open."""
+        if open_polls == 0:
             self.next_at = min(self.next_at, now() + MIN_POLL)
 
     def on_failed(self, error: LeaseError) -> None:
-        """Plans to join the queue again after a backoff."""
-        self.next_at = now() + backoff(self._failures, error)
-        self._failures += 1
-        self.max_length = FIRST_POLL
+        """Plans to join the queue again, with a short poll that confirms the wait quickly."""
+        self.next_at = now() + requested_delay(error)
+        self.max_length = MIN_POLL

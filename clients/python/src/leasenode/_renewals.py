@@ -7,6 +7,7 @@ from collections.abc import Collection, Container, Coroutine
 from typing import Any
 
 from ._batches import MAX_BATCH
+from ._budget import not_sent
 from ._call import Call
 from ._clock import now
 from ._errors import UNSERVED, LeaseError
@@ -56,6 +57,11 @@ class Renewals:
         last_renewed = item.own_deadline - self._timing.window
         longest_interval = MAX_JITTER * self._timing.interval
         return min(self.next_round_at, last_renewed + longest_interval)
+
+    def cause(self, items: Collection[Renewable], at: float) -> LeaseError | None:
+        """Returns the Request.cause of a renewal that starts now: None if it is a scheduled one."""
+        is_extra = at < self.next_round_at and any(item.retry_at for item in items)
+        return not_sent() if is_extra else None
 
     def start(
         self, request: Coroutine[Any, Any, None], items: Collection[Renewable], at: float

@@ -82,6 +82,7 @@ class Renewer:
         if not self._grants:
             self._renewals.schedule_round()
         self._grants[grant] = now()
+        self._transport.upkeep.stay_connected = True
         grant.report_end_to(self._ended_grants)
         self._standalone.add(grant)
         if not self._task:

@@ -7,8 +7,6 @@ from ._errors import LeaseError, is_conclusive
 from ._identity import Pin
 from ._records import JSON, Record, SessionResult, parse_record
 
-RENEWALS_PER_WEIGHT = 125
-
 Results = list[Record | LeaseError]
 
 
@@ -25,19 +23,13 @@ class Request:
     query: dict[str, str] = field(default_factory=dict)
     headers: dict[str, str] = field(default_factory=dict)
     parse: Callable[[JSON], Results | SessionResult] = parse_single
+    renewal: bool = False  # it has its own connections, and gets tokens first
     lingers: bool = False  # the leader may delay it, so that it shares a log entry with others
     maybe_sent: bool = False  # an attempt has got past the wait for its bearer token
     maybe_applied: bool = False  # an attempt may have been applied
-
-    @property
-    def weight(self) -> int:
-        """How expensive the request is to repeat: from 0 for most, to 8 for 1,000 renewals.
-
-        A heavier request is retried less often, and duplicated less often when it is slow.
-        """
-        if not self.body:
-            return 0
-        return len(self.body.get("renewals", ())) // RENEWALS_PER_WEIGHT
+    # Set if the request is itself recovery traffic, so that even its first attempt takes a token.
+    # The call fails with this error if it gets none.
+    cause: LeaseError | None = None
 
     def unanswered(self, url: str, problem: str) -> LeaseError:
         """Returns the error for an attempt without a response. A mutation may have been applied."""

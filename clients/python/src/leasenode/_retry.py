@@ -12,43 +12,32 @@ from collections.abc import Callable, Sequence
 from ._clock import now
 from ._errors import LeaseError
 
-INITIAL_BACKOFF = 0.005
-MAX_BACKOFF = 0.5
-BACKOFF_GROWTH = 1.2
-MAX_BACKOFF_STEP = 30  # enough to reach MAX_BACKOFF; an unlimited exponent would overflow
-
 FIRST_HEDGE_DELAY = 0.25  # until a latency has been measured
 MIN_HEDGE_DELAY = 0.1
 MAX_HEDGE_DELAY = 5.0
-MAX_TOKENS = 10.0  # the size of the token bucket that pays for hedges
-TOKENS_PER_CALL = 0.1  # each served attempt adds this to the bucket
 
 REDIAL_PER_ENDPOINT = 0.5  # see Endpoints.redial
+MAX_REDIAL_INTERVAL = 4.0
 FIRST_OUTAGE_WARNING = 5.0
 MAX_WARNING_INTERVAL = 600.0
 OUTAGE_MEMORY = 60.0  # failures that are further apart belong to different outages
 
 
-def backoff(failures: int, error: LeaseError) -> float:
-    """Returns the delay before a retry, with jitter. It is at least what the error asks for."""
-    step = min(failures, MAX_BACKOFF_STEP)
-    delay = min(MAX_BACKOFF, INITIAL_BACKOFF * BACKOFF_GROWTH**step) * random.uniform(0.5, 1)
-    requested = error.retry_after * random.uniform(1, 1.5)
-    return max(delay, requested)
+def requested_delay(error: LeaseError) -> float:
+    """Returns the retry delay that the error asks for, or 0. Jitter adds up to half."""
+    return error.retry_after * random.uniform(1, 1.5)
 
 
 class Hedges:
     """Decides when a slow attempt gets a hedge: a second attempt while the first is still open.
 
     The delay follows the measured latency, by the formulas of TCP's retransmission timeout
-    (RFC 6298). Each hedge costs tokens, so that hedges add little load to an overloaded cluster.
+    (RFC 6298).
     """
 
     def __init__(self) -> None:
         self._latency: float | None = None
         self._deviation = 0.0
-        self._tokens = MAX_TOKENS
-        self._refilled = now()
 
     @property
     def delay(self) -> float:
@@ -64,20 +53,6 @@ class Hedges:
             self._deviation = latency / 2
         self._deviation += (abs(latency - self._latency) - self._deviation) / 4
         self._latency += (latency - self._latency) / 8
-        self._tokens += TOKENS_PER_CALL
-
-    def spend(self, tokens: int) -> bool:
-        """Takes tokens, and reports whether there were enough. One is regained per second."""
-        self._tokens = min(MAX_TOKENS, self._tokens + now() - self._refilled)
-        self._refilled = now()
-        if self._tokens < tokens:
-            return False
-        self._tokens -= tokens
-        return True
-
-    def refund(self) -> None:
-        """Returns the token of an attempt that turned out not to be a duplicate."""
-        self._tokens += 1
 
 
 class Throttle:
@@ -106,7 +81,7 @@ class Endpoints:
         # its next attempt was served elsewhere. Calls add to this set, and try these last.
         self.silent: set[str] = set()
         self._failing_since: dict[str, float] = {}
-        self._served_at: dict[str, float] = {}
+        self._redial_at: dict[str, float] = {}
 
         self._warn = warn
         self._warn_of = {
@@ -128,25 +103,21 @@ class Endpoints:
         kept = [url for url in self.order if url in known]
         self.order = list(dict.fromkeys(kept + known))
 
-    def is_stale(self, url: str) -> bool:
-        """Reports whether url has failed for so long that its pooled connections are bypassed.
+    def take_redial(self, url: str) -> bool:
+        """Reports whether to retry url on a new connection, which it allows at growing intervals.
 
-        Behind a load balancer, a new connection may reach a node that works.
+        An address that no member advertises may be a load balancer, through which a new connection
+        reaches a node that works.
         """
-        return now() - self._failing_since.get(url, math.inf) >= self.redial
-
-    def is_silent_since(self, url: str, at: float) -> bool:
-        """Reports whether url has served nothing since `at`, while the preferred endpoint has.
-
-        The problem is then with url, and not with the whole cluster.
-        """
-        served_at = self._served_at.get(url, -math.inf)
-        preferred_served_at = self._served_at.get(self.order[0], -math.inf)
-        return served_at < at < preferred_served_at
+        failing_for = now() - self._failing_since.get(url, math.inf)
+        too_soon = failing_for < self.redial or now() < self._redial_at.get(url, -math.inf)
+        if too_soon or url in self.members.values():
+            return False
+        self._redial_at[url] = now() + min(failing_for, MAX_REDIAL_INTERVAL)
+        return True
 
     def served(self, url: str) -> None:
         """Makes url the preferred endpoint, and ends any outage."""
-        self._served_at[url] = now()
         self.order.sort(key=lambda other: other != url)  # moves url to the front
         self.silent.discard(url)
         self._failing_since.pop(url, None)

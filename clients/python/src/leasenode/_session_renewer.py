@@ -13,6 +13,7 @@ Times, such as `at` (the present) and `began` (the start of a request), are read
 import math
 
 from ._batches import release_item
+from ._budget import not_sent
 from ._clock import now
 from ._errors import UNSERVED, LeaseError
 from ._records import JSON, parse_session
@@ -73,8 +74,11 @@ class SessionRenewer:
     async def _open_session(self, began: float) -> None:
         """Opens a session. There is at most one attempt per interval."""
         body = {"owner": self._owner, "ttl_ms": round(self._timing.ttl * 1000)}
+        is_first = self._open_not_before == -math.inf
+        cause = None if is_first else not_sent()
+        request = Request("open-session", body, parse=parse_session, cause=cause)
         try:
-            response = await self._renewals.call(Request("open-session", body, parse=parse_session))
+            response = await self._renewals.call(request)
             self.current = Session(response, self._timing)
         except LeaseError as error:
             if error.reason not in UNSERVED:  # the cluster has responded with a rejection
@@ -97,9 +101,12 @@ class SessionRenewer:
             self._start_renewal(self.current, at)
 
     def _start_renewal(self, session: Session, at: float) -> None:
-        self._renewals.start(self._renew_session(session, at), [session], at)
+        cause = self._renewals.cause([session], at)
+        self._renewals.start(self._renew_session(session, at, cause), [session], at)
 
-    async def _renew_session(self, session: Session, began: float) -> None:
+    async def _renew_session(
+        self, session: Session, began: float, cause: LeaseError | None
+    ) -> None:
         """Renews the session.
 
         The request also repeats the releases that the cluster has not confirmed. If a release was
@@ -113,7 +120,9 @@ class SessionRenewer:
             "releases": [release_item(grant) for grant in releases],
         }
         # `lingers` means that the leader may delay the request, to share a log entry with others.
-        request = Request("renew-session", body, parse=parse_session, lingers=True)
+        request = Request(
+            "renew-session", body, parse=parse_session, renewal=True, lingers=True, cause=cause
+        )
         try:
             response = await self._renewals.call(request)
         except LeaseError as error:

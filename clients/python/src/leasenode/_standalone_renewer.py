@@ -65,17 +65,20 @@ class StandaloneRenewer:
 
     def start_batch(self, batch: list[Grant], session: Session | None, at: float) -> None:
         """Starts to renew leases, and to attach them to the session if there is one."""
-        task = self._renewals.start(self._renew_batch(batch, session, at), batch, at)
+        cause = self._renewals.cause(batch, at)
+        task = self._renewals.start(self._renew_batch(batch, session, at, cause), batch, at)
         self._open_batches.add(task)
 
-    async def _renew_batch(self, batch: list[Grant], session: Session | None, began: float) -> None:
+    async def _renew_batch(
+        self, batch: list[Grant], session: Session | None, began: float, cause: LeaseError | None
+    ) -> None:
         # The cluster can attach a lease and detach it again before this response arrives. Number
         # each lease's renewal, so that session.attach() can recognize such an outdated response.
         numbers = [grant.renewal_order.next_number() for grant in batch]
+        request = self.batch_request(batch, session.id if session else NO_SESSION)
+        request.cause = cause
         try:
-            response = await self._renewals.call(
-                self.batch_request(batch, session.id if session else NO_SESSION)
-            )
+            response = await self._renewals.call(request)
         except LeaseError as error:
             for grant in batch:
                 self._renewals.plan_retry(grant, affected=grant, error=error, began=began)
@@ -97,6 +100,8 @@ class StandaloneRenewer:
             "renew-batch",
             {"renewals": [grant.name | fields for grant in batch]},
             parse=batch_parser(len(batch)),
+            renewal=True,
+            lingers=len(batch) > 100,  # a large batch is slow, and expensive to repeat
         )
 
     def apply_result(

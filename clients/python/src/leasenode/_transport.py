@@ -22,10 +22,10 @@ from typing import NoReturn
 
 import aiohttp
 
+from ._budget import Budget
 from ._clock import now
 from ._connections import Connections
 from ._credentials import TLS, Token
-from ._discovery import Discovery
 from ._errors import UNSERVED, LeaseError, is_conclusive, parse_error
 from ._identity import CLUSTER_ID, Identity
 from ._key_queue import KeyQueue
@@ -33,9 +33,11 @@ from ._records import JSON
 from ._request import Request, Response
 from ._retry import Endpoints, Hedges, Throttle
 from ._runtime import Runtime
+from ._upkeep import Upkeep
 
 MAX_RESPONSE_BYTES = 16 << 20
 DISCOVERY_TIMEOUT = 5.0
+PING_TIMEOUT = 10.0  # the time that a node allows for a handshake
 MAX_MEMBERS = 64
 # Matches a node's rejection of the client's certificate. With TLS 1.3, that arrives after the
 # request was sent, but still proves that the request was not applied.
@@ -74,6 +76,7 @@ class Transport:
     fixed_endpoints: bool
 
     def __post_init__(self) -> None:
+        self.budget = Budget()
         self.hedges = Hedges()  # decides when a slow attempt gets a second one in parallel
         self._queues: weakref.WeakValueDictionary[str, KeyQueue] = weakref.WeakValueDictionary()
         self.connections = Connections()
@@ -81,16 +84,18 @@ class Transport:
         self.warn_of_self_wait = Throttle(self.runtime.warn, interval=600)
         self._warn_tls = Throttle(self.runtime.warn, interval=60)
         self._probing: set[str] = set()  # the URLs with an open probe
-        self._discovery = Discovery(self.endpoints)
+        self.upkeep = Upkeep(self)
 
     def queue(self, key: str) -> KeyQueue:
         """Returns the queue in which this client's callers take turns to request the key."""
         return self._queues.setdefault(key, KeyQueue())
 
-    def discover(self, url: str) -> None:
-        """Notes that url has served an attempt. A change of URL refreshes the member list."""
-        if not self.fixed_endpoints:
-            self._discovery.served(url, self._learn_members)
+    async def learn_members(self, url: str) -> bool:
+        """Reads the member list from url into the endpoints. Reports whether that has worked."""
+        with contextlib.suppress(LeaseError, TimeoutError):
+            await self._learn_members(url)
+            return True
+        return False
 
     async def _learn_members(self, url: str) -> None:
         async with asyncio.timeout(DISCOVERY_TIMEOUT), self.open(url, Request("status")) as stream:
@@ -107,8 +112,23 @@ class Transport:
                 urls[member["id"]] = f"{scheme}://{address}" if address else ""
             self.endpoints.learn(urls)
 
+    async def ping(self, url: str, *, renewal: bool = False, fresh: bool = False) -> bool:
+        """Has a node authenticate a connection. Reports whether it has responded.
+
+        A node authenticates a request with a body before it looks at the path. It then rejects this
+        unknown path, without involving another node.
+        """
+        request = Request("ping", {"ping": True}, renewal=renewal)
+        try:
+            async with asyncio.timeout(PING_TIMEOUT), self.open(url, request, fresh=fresh):
+                return True
+        except LeaseError as error:
+            return error.reason not in UNSERVED
+        except TimeoutError:
+            return False
+
     async def probe(self, url: str) -> None:
-        """Sends a status request on a new connection, to learn whether the older ones are dead.
+        """Sends a ping on a new connection, to learn whether the older ones are dead.
 
         A watch or a waiting acquire is normally silent, so it cannot tell that its connection has
         died. If the new connection gets a response while the older ones get none, open() has them
@@ -118,9 +138,8 @@ class Transport:
             return
         self._probing.add(url)
         try:
-            with contextlib.suppress(LeaseError):
-                async with self.open(url, Request("status"), fresh=True):
-                    pass
+            await self.budget.ticket()
+            await self.ping(url, fresh=True)
         finally:
             self._probing.remove(url)
 
@@ -137,7 +156,7 @@ class Transport:
             self._note_error(url, error)
             return error
         self.endpoints.served(url)
-        self.discover(url)
+        self.upkeep.served(url)
         return response
 
     def _note_error(self, url: str, error: LeaseError) -> None:
@@ -146,7 +165,7 @@ class Transport:
             return
         self.endpoints.served(url)
         if is_conclusive(error):  # as final as a result, such as LEASE_HELD
-            self.discover(url)
+            self.upkeep.served(url)
 
     @contextlib.asynccontextmanager
     async def open(
@@ -165,14 +184,12 @@ class Transport:
             request = restore_check()
         if pin.id:
             headers[CLUSTER_ID] = pin.id  # any other cluster rejects the request
-        # Bypass the pooled connections of an endpoint that has been failing for a while.
-        fresh = fresh or self.endpoints.is_stale(url)
         sent = now()
 
         try:
             options = self._tls_options(url)
             async with (
-                self.connections.pool(fresh=fresh) as pool,
+                self.connections.pool(fresh=fresh, renewal=request.renewal) as pool,
                 pool.request(
                     "POST" if request.body else "GET",
                     f"{url}/v1/{request.path}",

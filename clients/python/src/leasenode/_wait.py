@@ -63,7 +63,8 @@ class Wait:
         self._created = now()
         self._schedule = PollSchedule(self._created)  # says when the next poll is due
         self._newest_url = ""  # the endpoint of the newest poll
-        self._budget = PollBudget(transport)  # keeps polls from piling up at a slow leader
+        self._budget = PollBudget(transport.budget, first_is_free=not request.cause)
+        self._overdue_at: dict[str, float] = {}  # by endpoint, since the latest LEASE_HELD
 
     async def run(self, *, began: float, end: float) -> Response | None:
         """Polls until the deadline `end`, and returns the grant or None.
@@ -83,14 +84,18 @@ class Wait:
                 if can_poll_again:
                     if now() >= self._schedule.next_at:
                         self._start_poll(time_left, began)
-                    wake_at = min(wake_at, self._schedule.next_at, end)
+                    due_at = math.inf if self._budget.ticket else self._schedule.next_at
+                    wake_at = min(wake_at, due_at, end)
+                else:
+                    self._budget.leave_queue()
 
-                # Sleep until a poll ends, becomes overdue, or is due to be sent.
+                # Sleep until a poll ends, becomes overdue, is due to be sent, or gets its token.
                 response = await self._receive(until=wake_at)
                 if response:
                     return response
                 self._fail_overdue_polls()
         finally:
+            self._budget.leave_queue()
             self._assume_open_polls_granted()
             abandon(self._polls)
 
@@ -101,9 +106,9 @@ class Wait:
 
     def _start_poll(self, time_left: float, wait_began: float) -> None:
         """Sends a poll of at most time_left seconds if the budget allows it, and plans the next."""
-        allowed = self._budget.charge(self._polls.values())
+        on_time = sum(not poll.overdue for poll in self._polls.values())
+        allowed = self._budget.admit(expected_responses=on_time)
         if not allowed:
-            self._schedule.on_denied()
             return
 
         length = min(time_left, self._longest_poll, self._schedule.max_length)
@@ -113,7 +118,8 @@ class Wait:
         request = poll_request(self._request, length, wait_began)
         url = self._transport.endpoints.order[0]  # the preferred endpoint
         self._newest_url = url
-        task = asyncio.create_task(self._send(url, request, timeout))
+        fresh = self._needs_new_connection(url)
+        task = asyncio.create_task(self._send(url, request, timeout, fresh=fresh))
         self._polls[task] = Poll(url, now(), length, overdue_at=now() + length + overdue_delay)
 
         self._schedule.on_sent(length)
@@ -127,22 +133,25 @@ class Wait:
         approximate_ttl = 4 * self._longest_poll  # the longest poll is at most a quarter of the TTL
         return length + min(MAX_POLL_TIMEOUT, max(MIN_POLL_TIMEOUT, approximate_ttl))
 
-    async def _send(self, url: str, request: Request, timeout: float) -> Response | LeaseError:
-        fresh = self._connections_may_be_dead()  # if so, the poll opens a new one
+    async def _send(
+        self, url: str, request: Request, timeout: float, *, fresh: bool
+    ) -> Response | LeaseError:
         try:
             async with self._transport.connections.long_read(timeout):
                 return await self._transport.send(url, request, fresh=fresh)
         except TimeoutError:
             return request.unanswered(url, "no response")
 
-    def _connections_may_be_dead(self) -> bool:
-        """Reports whether a poll that was sent through the current connection pool is overdue."""
-        pool_created = self._transport.connections.replaced_at
-        return any(poll.overdue and poll.began >= pool_created for poll in self._polls.values())
+    def _needs_new_connection(self, url: str) -> bool:
+        """Reports whether the pooled connections to url may be dead, or lead to a failed node."""
+        if not self._budget.paid:
+            return False
+        was_silent = self._overdue_at.get(url, -math.inf) > self._transport.connections.replaced_at
+        return was_silent or self._transport.endpoints.take_redial(url)
 
     async def _receive(self, until: float) -> Response | None:
         """Waits for polls to end, until the given time. Returns the first grant, or None."""
-        finished = await completed(self._polls, until)
+        finished = await completed(self._polls, until, self._budget.ticket)
         for task in finished:
             poll = self._polls.pop(task)
             outcome = task.result()
@@ -151,6 +160,7 @@ class Wait:
                 latency = now() - poll.began - poll.length
                 self._transport.hedges.observe(latency)
             if isinstance(outcome, Response):
+                self._budget.record_outcome(poll, None)
                 return outcome
             self._on_error(poll, outcome)
         return None
@@ -159,13 +169,15 @@ class Wait:
         """Plans the next poll after one has ended in an error, or raises if waiting cannot help."""
         self._note_no_grant(poll, error)
         if error.reason == "LEASE_HELD":  # the normal end of a poll
+            self._transport.upkeep.stay_connected = True
+            self._overdue_at.clear()
             self._warn_of_self_wait(error)
             self._schedule.on_held(open_polls=len(self._polls))
         elif ends_wait(error):
             self._assume_open_polls_granted()
             raise self._request.final_error(error)
         elif not poll.overdue:  # otherwise _on_overdue has done this
-            self._requeue_after_backoff(poll, error)
+            self._requeue(poll, error)
 
     def _fail_overdue_polls(self) -> None:
         for poll in self._polls.values():
@@ -175,10 +187,12 @@ class Wait:
     def _on_overdue(self, poll: Poll) -> None:
         """Moves on to another endpoint. The poll stays open, because it may carry the grant."""
         poll.overdue = True
+        if poll.began >= self._transport.connections.replaced_at:
+            self._overdue_at[poll.url] = now()
         error = self._request.unanswered(poll.url, "no response yet")
         self._transport.endpoints.failed(poll.url, error)
         self._note_no_grant(poll, error)
-        self._requeue_after_backoff(poll, error)
+        self._requeue(poll, error)
 
     def _note_no_grant(self, poll: Poll, error: LeaseError) -> None:
         """Records that a poll has failed, has found the key held, or is overdue."""
@@ -186,11 +200,13 @@ class Wait:
             self._request.maybe_applied = True
         self._budget.record_outcome(poll, error)
 
-    def _requeue_after_backoff(self, poll: Poll, error: LeaseError) -> None:
-        """Plans to join the queue again after a backoff, if the wait has probably dropped out."""
+    def _requeue(self, poll: Poll, error: LeaseError) -> None:
+        """Plans to join the queue again, if the wait has probably dropped out."""
         # If the newest poll went to another endpoint, that poll may still be in the queue.
         if poll.url == self._newest_url:
             self._schedule.on_failed(error)
+            if error.retry_after:
+                self._budget.leave_queue()
 
     def _warn_of_self_wait(self, error: LeaseError) -> None:
         if not isinstance(error, HeldError) or now() - self._created < SELF_WAIT_WARNING:

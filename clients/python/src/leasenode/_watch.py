@@ -14,7 +14,7 @@ from collections.abc import AsyncGenerator, Callable, Generator
 from ._errors import UNSERVED, ClosedError, LeaseError, parse_error
 from ._records import JSON, Event, WatchMessage, parse_record
 from ._request import Request
-from ._retry import backoff
+from ._retry import requested_delay
 from ._transport import MAX_RESPONSE_BYTES, Stream, Transport
 
 OVERDUE_AFTER = 5.0  # nodes send a message at least this often
@@ -56,7 +56,7 @@ class Reader:
         self._transport = transport
         self._request = Request("watch", query=query)
         self._messages: asyncio.Queue[WatchMessage | LeaseError] = asyncio.Queue(1)
-        self._failures = 0
+        self._resuming = False  # it has paid for a connection that has had no message yet
 
     async def next(self) -> WatchMessage:
         message = await self._messages.get()
@@ -87,15 +87,17 @@ class Reader:
             if error.reason not in UNSERVED | {"EXHAUSTED", "WATCH_TOO_SLOW"}:
                 await self._messages.put(error)
                 return
-            await asyncio.sleep(backoff(self._failures, error))
-            self._failures += 1
+            await asyncio.sleep(requested_delay(error))
+            await self._transport.budget.ticket()
+            self._resuming = True
 
     async def _read(self, url: str) -> None:
         """Delivers the messages of one connection."""
         transport = self._transport
+        fresh = self._resuming and transport.endpoints.take_redial(url)
         async with (
             transport.connections.long_read(MAX_SILENCE) as idle_timeout,
-            transport.open(url, self._request) as stream,
+            transport.open(url, self._request, fresh=fresh) as stream,
         ):
             partial_line = b""
             while chunk := await self._next_chunk(url, stream):
@@ -111,10 +113,12 @@ class Reader:
 
     async def _deliver(self, url: str, data: JSON) -> None:
         message = self._accept(data)
-        if self._failures:
-            self._failures = 0
+        if self._resuming:
+            self._resuming = False
+            self._transport.budget.earn(None, paid=True)
             self._transport.endpoints.served(url)
-        self._transport.discover(url)
+        self._transport.upkeep.served(url)
+        self._transport.upkeep.stay_connected = True
         await self._messages.put(message)
 
     async def _next_chunk(self, url: str, stream: Stream) -> bytes:

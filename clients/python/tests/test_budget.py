@@ -1,0 +1,258 @@
+"""Counts a client's requests and dials through failures, in simulated time."""
+
+import asyncio
+import contextlib
+import json
+import math
+from collections import namedtuple
+from types import SimpleNamespace
+from unittest import mock
+
+from leasenode import LeaseError
+from leasenode._call import Call
+from leasenode._claim import Claim, Options
+from leasenode._connections import Connections
+from leasenode._core import Core
+from leasenode._credentials import Token
+from leasenode._identity import Identity
+from leasenode._request import Request
+from leasenode._retry import Endpoints
+from leasenode._runtime import Runtime
+from leasenode._timing import Timing
+from leasenode._transport import Transport
+from leasenode._watch import Reader
+from support import VirtualTime
+
+Sent = namedtuple("Sent", "node path dialed")
+MESSAGE = b'data: {"reset":false,"records":[],"synced":true,"events":[],"position":"1"}\n\n'
+
+
+def lease(fields):
+    record = {"key": "k", "owner": "o", "epoch": 1, "session": 0, "forgotten_at_epoch": 0}
+    return record | {"evicted": False, "attributes": {}, "remaining_ms": 10_000} | fields
+
+
+def failure(reason, **fields):
+    return {"error": {"reason": reason, "message": "", "metadata": {}} | fields}
+
+
+def serve(path, body):
+    """Returns the response of a working cluster, in which keys that start with "busy" are held."""
+    if body.get("key", "").startswith("busy"):
+        return failure("LEASE_HELD", record=lease({"owner": "x"}))
+    if body.get("key", "").startswith("rejected"):
+        return failure("EXHAUSTED", metadata={"retry_after_ms": "100"})
+    if path == "ping" or (path == "open-session" and body["owner"] == "standalone"):
+        return failure("INVALID")
+    if path.endswith("-session"):
+        return lease({"session": 1, "detachments": 0, "acknowledged": 0, "detached": []})
+    if path.endswith("-batch"):
+        items = body.get("renewals") or body["releases"]
+        return {"results": [{"lease": lease(item)} for item in items]}
+    return lease(body)
+
+
+class Pool:
+    """Stands in for an aiohttp.ClientSession with HTTP/1.1 connections to the nodes of a test."""
+
+    def __init__(self, test):
+        self.test = test
+        self.connections = []
+
+    def open_to(self, node):
+        return [c for c in self.connections if c.node == node and not c.closed.is_set()]
+
+    async def close(self):
+        pass
+
+    @contextlib.asynccontextmanager
+    async def request(self, _method, url, **options):
+        node, _, path = url.partition("/v1/")
+        idle = [c for c in self.open_to(node) if not c.busy]
+        self.test.sent.append(Sent(node, path, dialed=not idle))
+        if self.test.states[node] == "killed":
+            raise OSError("refused")
+        if not idle:
+            idle.append(SimpleNamespace(node=node, dropped=False, closed=asyncio.Event()))
+            self.connections = [c for c in self.connections if not c.closed.is_set()] + idle
+            self.test.connections += idle
+        connection = idle[-1]
+        connection.busy = True
+        try:
+            yield await self.respond(connection, path, options["json"] or {})
+        except (asyncio.CancelledError, OSError):
+            connection.closed.set()
+            raise
+        finally:
+            connection.busy = False
+
+    async def respond(self, connection, path, body):
+        await self.delay(connection, body.get("wait_ms", 10) / 1000)
+        reply = serve(path, body)
+        chunks = [MESSAGE] if path == "watch" else [b"", json.dumps(reply).encode()]
+
+        async def readany():
+            if chunks:
+                return chunks.pop()
+            await self.delay(connection, 4)
+            return MESSAGE
+
+        status = 409 if "error" in reply else 200
+        return SimpleNamespace(status=status, headers={}, content=SimpleNamespace(readany=readany))
+
+    async def delay(self, connection, seconds):
+        """Returns after that time if the node responds, and raises if the connection is closed."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await connection.closed.wait()
+        if connection.dropped or self.test.states[connection.node] == "frozen":
+            await connection.closed.wait()
+        if connection.closed.is_set():
+            raise OSError("reset")
+
+
+def count(connections, url, *, renewal):
+    pool = connections._shared.get(renewal)
+    return len(pool.open_to(url)) if pool else 0
+
+
+class BudgetTest(VirtualTime):
+    def setUp(self):
+        self.states = dict.fromkeys("abc", "up")  # or "killed" or "frozen"
+        self.sent = []
+        self.connections = []
+        self.tasks = []
+        self.enterContext(mock.patch("leasenode._connections.new_pool", lambda: Pool(self)))
+        self.enterContext(mock.patch.object(Connections, "count", count))
+        runtime = Runtime()
+        runtime.warn = lambda _: None
+        endpoints = Endpoints("abc", runtime.warn)
+        self.transport = Transport(runtime, endpoints, Identity(""), None, Token(""), True)
+
+    def set(self, nodes, state):
+        self.states |= dict.fromkeys(nodes, state)
+        for connection in self.connections:
+            if connection.node in nodes and state == "killed":
+                connection.closed.set()
+
+    def background(self, work):
+        async def run():
+            with contextlib.suppress(LeaseError):
+                await work
+
+        self.tasks.append(asyncio.create_task(run()))
+
+    def acquire(self, core, key, wait=0):
+        timing = Timing(ttl=10, margin=2)
+        options = Options(key=key, wait=wait, at_least=0, timing=timing, on_hard_deadline=None)
+        return core.acquire(Claim(options, scoped=False))
+
+    async def watch(self):
+        reader = Reader(self.transport, {})
+        self.background(reader.run())
+        while await reader.next():
+            self.watched_at = self.now
+
+    async def start(self, size):
+        """Starts that many leases and waiters, and a watch, and lets the client settle."""
+        self.core = Core(self.transport, {"owner": "o"}, 10)
+        self.grants = [await self.acquire(self.core, str(i)) for i in range(size)]
+        for i in range(size):
+            self.background(self.acquire(self.core, f"busy{i}", math.inf))
+        self.background(self.watch())
+        await self.sent_in(20)
+
+    async def sent_in(self, seconds):
+        before = len(self.sent)
+        await asyncio.sleep(seconds)
+        return self.sent[before:]
+
+    async def check_outage(self, state):
+        await self.start(40)
+        standalone = Core(self.transport, {"owner": "standalone"}, 10)
+        grant = await self.acquire(standalone, "k")
+        self.set("abc", state)
+        free_polls = 40  # each waiter sends one before it notices the failure
+        self.assertLessEqual(len(await self.sent_in(20)), free_polls + 22 + 20 + 2 * 7)
+
+        for lost in self.grants[1:]:
+            self.background(self.core.release(lost))
+        self.background(Call(self.transport, Request("lease"), 590).run())
+        self.background(self.acquire(standalone, "abandoned"))
+        scheduled_renewals = 2 * 0.3 * 580
+        self.assertLessEqual(len(await self.sent_in(580)), 580 + scheduled_renewals + 12)
+
+        self.set("abc", "up")
+        recovery = await self.sent_in(3)
+        self.assertFalse(grant.fence() or self.grants[0].fence())
+        self.assertGreaterEqual(sum(sent.path == "acquire" for sent in recovery), 40)
+
+    def test_client_adds_a_request_per_second_while_all_nodes_are_killed(self):
+        self.run_loop(self.check_outage("killed"))
+
+    def test_client_adds_a_request_per_second_while_all_nodes_are_frozen(self):
+        self.run_loop(self.check_outage("frozen"))
+
+    def test_renewals_get_three_of_four_tokens(self):
+        async def main():
+            await self.start(40)
+            self.set("abc", "killed")
+            await self.sent_in(4)
+            polls = sum(sent.path != "renew-session" for sent in await self.sent_in(20))
+            self.assertIn(polls, range(4, 8))
+
+        self.run_loop(main())
+
+    def test_rejected_acquires_do_not_delay_a_retry(self):
+        async def main():
+            core = Core(self.transport, {"owner": "o"}, 60)
+            for i in range(40):
+                self.background(self.acquire(core, f"rejected{i}", math.inf if i % 2 else 0))
+            self.assertLessEqual(len(await self.sent_in(10)), 40 + 16 + 10)
+            self.set("a", "killed")
+            await Call(self.transport, Request("lease"), 0.2).run()
+
+        self.run_loop(main())
+
+    async def check_failover(self, state):
+        await self.start(1)
+        stop = self.grants[0].stop
+        self.set("a", state)
+        moved = [
+            sent for sent in await self.sent_in(15) if sent.node != "a" and sent.path != "ping"
+        ]
+        self.assertEqual([sent for sent in moved if sent.dialed], [])
+        self.assertLessEqual(len(moved), 20)
+        self.assertFalse(stop.done)
+        self.assertGreater(self.watched_at, self.now - 5)
+
+        self.set("a", "up")
+        await self.sent_in(20)
+        at_rest = [sent for sent in await self.sent_in(60) if sent.node == "a"]
+        self.assertIn(len(at_rest), range(4, 9), "four connections, each used every 30 s")
+        self.assertFalse(any(sent.dialed for sent in at_rest))
+
+    def test_client_leaves_a_killed_node_without_a_dial(self):
+        self.run_loop(self.check_failover("killed"))
+
+    def test_client_leaves_a_frozen_node_without_a_dial(self):
+        self.run_loop(self.check_failover("frozen"))
+
+    def test_client_replaces_dropped_connections_before_its_lease_is_fenced(self):
+        async def main():
+            await self.start(1)
+            stop = self.grants[0].stop
+            for connection in self.connections:
+                connection.dropped = True
+            self.assertLessEqual(len(await self.sent_in(15)), 50)
+            self.assertFalse(stop.done)
+            self.assertGreater(self.watched_at, self.now - 5)
+
+        self.run_loop(main())
+
+    def test_client_that_only_reads_keeps_no_connections(self):
+        async def main():
+            await Call(self.transport, Request("lease"), 10).run()
+            self.assertEqual(await self.sent_in(10), [])
+
+        self.run_loop(main())
