@@ -2,9 +2,10 @@ import { AcquireRequest } from './acquirerequest.js';
 import { Call } from './call.js';
 import type { Caller } from './caller.js';
 import { HeldError, LostError, rejectionWithDelay } from './errors.js';
-import type { Limit } from './limit.js';
+import { sleep, type Limit } from './limit.js';
 import type { LocalQueues, Turn } from './queue.js';
-import type { CallOptions, Result } from './types.js';
+import { requestedDelay } from './retry.js';
+import { recovery, type CallOptions, type Result } from './types.js';
 import { Wait } from './wait.js';
 
 /** Options of {@link Client.acquire}. */
@@ -84,6 +85,7 @@ export class Acquire {
     const wait = new Wait(this.#caller.transport, this.#request, {
       ttlMs: this.#ttlMs,
       waitMs: this.#waitMs,
+      recovery: this.#options[recovery] ?? false,
       onPoll: turn.share, // tells the client's other waits for this key who holds it
       signal: turn.canceled,
     });
@@ -98,7 +100,7 @@ export class Acquire {
    * request ID and no waiting, returns either a grant or a HeldError.
    */
   #conclude(signal: AbortSignal): Promise<Result> {
-    const options = { ...this.#options, signal };
+    const options = { ...this.#options, signal, [recovery]: false };
     return this.#caller.withinLimits(this.#request, options, (limit) => this.#send(limit));
   }
 
@@ -116,32 +118,26 @@ export class Acquire {
           throw error;
         }
         this.#request.replaceId();
+        this.#request.cause = error;
       }
     }
   }
 
   /** Like `#send`, and also retries when an overloaded cluster asks for a delay. */
   async #sendPaced(limit: Limit): Promise<Result> {
-    const { pacer } = this.#caller.transport;
-    for (let retried = false; ; retried = true) {
-      // allSettled turns a failure into a value, so that both outcomes can be examined together.
-      const [outcome] = await Promise.allSettled([this.#send(limit)]);
-      // The pacer spaces the retries of all calls. Tell it when a retry has got through, which it
-      // has if the cluster granted the key or found it held.
-      if (retried && (outcome.status === 'fulfilled' || outcome.reason instanceof HeldError)) {
-        pacer.admitted();
-      }
-      if (outcome.status === 'fulfilled') {
-        return outcome.value;
-      }
-
-      const rejection = rejectionWithDelay(outcome.reason);
-      if (!rejection) {
-        throw outcome.reason;
-      }
-      const mayRetry = await pacer.wait(rejection, limit.signal);
-      if (!mayRetry) {
-        throw outcome.reason;
+    for (;;) {
+      try {
+        return await this.#send(limit);
+      } catch (error) {
+        const rejection = rejectionWithDelay(error);
+        if (!rejection) {
+          throw error;
+        }
+        const slept = await sleep(requestedDelay(rejection), limit.signal);
+        if (!slept) {
+          throw error;
+        }
+        this.#request.cause = rejection;
       }
     }
   }
@@ -156,7 +152,7 @@ export class Acquire {
       // queue, if a proxy keeps its connection open, and only a newer poll removes it from there.
       const body = this.#waitMs === 0 ? this.#request.body : this.#request.pollBody(shortestPollMs);
       const repeat: RepeatAcquire = (options) =>
-        this.#caller.call({ ...this.#request, body }, options);
+        this.#caller.call({ ...this.#request, body }, { ...options, [recovery]: true });
       this.#options.onAbandoned?.(repeat);
     }
     throw error;

@@ -3,10 +3,9 @@ import { checkTimeout } from './check.js';
 import type { Client } from './client.js';
 import { LostError, type HeldError, type RolledBackError } from './errors.js';
 import { Grant, type GrantHost } from './grant.js';
-import { Limit, settled, sleep } from './limit.js';
+import { Limit, settled } from './limit.js';
 import type { Nesting } from './nesting.js';
-import { backoff } from './retry.js';
-import type { CallOptions, Result } from './types.js';
+import { recovery, type CallOptions, type Result } from './types.js';
 import { canceled } from './work.js';
 
 /** Options of every call that acquires a key. */
@@ -76,16 +75,12 @@ export class Acquirer {
     }
     const limit = new Limit(waitMs, options.signal, this.#host.stopping);
     try {
-      for (let failures = 0; ; failures++) {
+      for (let retried = false; ; retried = true) {
         try {
-          return await this.acquire(key, { ...options, waitMs });
+          return await this.acquire(key, { ...options, waitMs, [recovery]: retried });
         } catch (error) {
           const retryable = retriedErrors.some((type) => error instanceof type);
           if (!retryable || limit.leftMs === 0) {
-            throw error;
-          }
-          const slept = await sleep(backoff(failures), limit.signal);
-          if (!slept) {
             throw error;
           }
         }

@@ -39,6 +39,7 @@ export class AcquireRequest implements Request<Result> {
   readonly body: { owner: string; request_id: string; [field: string]: unknown };
   /** The error of the latest attempt whose outcome is unknown, and which may have been granted. */
   unknownError: LeaseError | undefined;
+  cause: LeaseError | undefined;
   /** False if the caller has chosen the ID. */
   readonly canReplaceId: boolean;
   /** When the request was created, from `performance.now()`. */

@@ -7,6 +7,8 @@ const neverTried = -1;
 export interface Attempt {
   node: string;
   began: number;
+  /** It has taken a token from the budget. */
+  paid: boolean;
 }
 
 /**
@@ -30,6 +32,10 @@ export class Attempts {
 
   get open(): Iterable<Attempt> {
     return this.#open.keys();
+  }
+
+  get anySent(): boolean {
+    return this.#triedAt.size > 0;
   }
 
   get openCount(): number {
@@ -59,17 +65,8 @@ export class Attempts {
       .map(({ node }) => node);
   }
 
-  get anyBusy(): boolean {
-    return this.#busyNodes.length > 0;
-  }
-
-  /**
-   * Whether an attempt at `node` would repeat work in progress. It would if `node` itself is busy,
-   * or another endpoint is busy and not silent. A silent one is probably not working on the call.
-   */
-  wouldDuplicateWork(node: string): boolean {
-    const { endpoints } = this.#transport;
-    return this.#busyNodes.some((busy) => busy === node || !endpoints.isSilent(busy));
+  isBusy(node: string): boolean {
+    return this.#busyNodes.includes(node);
   }
 
   /** Returns the endpoint that was tried least recently, or undefined if all are busy. */
@@ -92,7 +89,7 @@ export class Attempts {
   }
 
   #isAvailable(node: string, hedgeDelayMs: number): boolean {
-    if (!this.#busyNodes.includes(node)) {
+    if (!this.isBusy(node)) {
       return true;
     }
     // A busy endpoint gets another attempt after a while. With HTTP/1.1, the new attempt needs its

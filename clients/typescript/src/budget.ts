@@ -1,118 +1,163 @@
-// A Wait (wait.ts) waits for a held key by sending "polls": acquires that the leader keeps in the
-// key's queue for a short time. The leader skips a waiter that has no open poll, so each poll is
-// sent before the previous one ends.
+// The one budget for a client's recovery traffic; see docs/internals/client-retries.md.
+//
+// First attempts, scheduled renewals and the polls of a confirmed waiter are free. Every other
+// request is "paid": it takes a token. The wait for that token is the only backoff.
 
-import type { Transport } from './transport.js';
+import { isUnserved, type LeaseError } from './errors.js';
+import { settled } from './limit.js';
 
-interface OpenPoll {
-  node: string;
-  /** When its time in the queue is over, by `performance.now()`. */
-  endsAt: number;
-  /** It still had no response well after `endsAt`. */
-  overdue?: boolean;
+/** Renewals are urgent. Rejected acquires and background work can use only spare tokens. */
+const priorities = ['urgent', 'normal', 'spare'] as const;
+export type Priority = (typeof priorities)[number];
+
+const burst = 16;
+/** Only urgent requests can spend these tokens quickly. */
+const reserve = 6;
+/** The size of the bucket, which gains a token per second. */
+const capacity = burst + reserve;
+/** The bucket has spare tokens from this level on. */
+const spareLevel = capacity - 3;
+/** After this many tokens in a row, a normal request gets one. */
+const maxUrgentRun = 3;
+const pauseGrowth = 1.4;
+
+/** The budget's rules, without a clock. An outage costs a burst, and then a token per second. */
+class Bucket {
+  #tokens = capacity;
+  #countedAt = -Infinity;
+  #takenAt = -Infinity;
+  #jitter = 1;
+
+  tokens(now: number): number {
+    return Math.max(
+      this.#tokens,
+      Math.min(capacity, this.#tokens + (now - this.#countedAt) / 1000),
+    );
+  }
+
+  /** When a token can be taken: 5 ms after the last if the bucket is full, and 1 s if empty. */
+  readyAt(priority: Priority): number {
+    const usable = priority === 'urgent' ? this.#tokens : this.#tokens - reserve;
+    const shrink = pauseGrowth ** Math.max(0, Math.min(burst, usable));
+    const pauseMs = this.#tokens > capacity ? 0 : (1000 * this.#jitter) / shrink;
+    const needed = priority === 'spare' ? spareLevel : 1;
+    const refilledAt = this.#countedAt + 1000 * (needed - this.#tokens);
+    return Math.max(this.#takenAt + pauseMs, refilledAt);
+  }
+
+  take(now: number, { jitter }: { jitter: number }): void {
+    this.#tokens = this.tokens(now) - 1;
+    this.#countedAt = now;
+    this.#takenAt = now;
+    this.#jitter = jitter;
+  }
+
+  /** Credits a served attempt. A paid one earns more than it cost, so that a backlog drains. */
+  earn(now: number, { paid, backlog }: { paid: boolean; backlog: boolean }): void {
+    const tokens = this.tokens(now);
+    const gain = paid ? 2 + Math.max(0, capacity - tokens) / 2 : 0.1;
+    this.#tokens = Math.min(backlog ? Infinity : capacity, tokens + gain);
+    this.#countedAt = now;
+  }
 }
 
-/**
- * PollBudget keeps a wait from piling up polls at a slow leader.
- *
- * If 1,000 waits kept polling on schedule while the leader is slow, its backlog would multiply. So
- * a poll that may only duplicate an open poll, a "hedge", takes a token from a bucket that all
- * calls of the client share. For a new wait:
- *
- * 1. Poll 1 is free, because no other poll is open.
- * 2. Poll 2 takes a token, because nothing shows yet that the leader has handled poll 1.
- * 3. Poll 1 returns "held" on time, which confirms that the wait is queued. The token is refunded.
- * 4. Further polls are free, until one fails or is overdue.
- *
- * For each poll, call `charge`. Unless it is `denied`, call `sent`, then `overdue` if the response
- * is late, and finally `ended`. See "Waiters" in docs/internals/client-retries.md.
- */
-export class PollBudget {
-  readonly #transport: Transport;
-  /** The open polls by their number, including overdue ones. */
-  readonly #open = new Map<number, OpenPoll>();
-  /** The wait is known to be queued: the newest poll with an outcome returned "held" on time. */
-  #confirmedQueued = false;
-  /** The number of that poll. Being overdue counts as an outcome. */
-  #newestReportedPoll = 0;
-  /** The latest poll took a token. */
-  #latestPollPaid = false;
-  #denied = false;
+/** Budget hands out the tokens of a Bucket: by priority, and then in order of arrival. */
+export class Budget {
+  readonly #bucket = new Bucket();
+  readonly #queues: Record<Priority, Set<() => void>> = {
+    urgent: new Set(),
+    normal: new Set(),
+    spare: new Set(),
+  };
+  /** The tokens in a row that urgent requests got while a normal one waited. */
+  #urgentRun = 0;
+  /** Runs only while a caller is queued, so it keeps no idle process alive. */
+  #timer: ReturnType<typeof setTimeout> | undefined;
 
-  constructor(transport: Transport) {
-    this.#transport = transport;
-  }
-
-  /** Whether a poll is due, but had no token. */
-  get denied(): boolean {
-    return this.#denied;
-  }
-
-  /** Pays for another poll if it is a hedge. Sets `denied` if it must not be sent. */
-  charge(): void {
-    const hedge = this.#isHedge();
-    if (hedge) {
-      const paid = this.#transport.hedges.spend();
-      if (!paid) {
-        this.#denied = true;
-        return;
-      }
+  /** Calls `onToken` with a token, possibly at once. If it is queued, it keeps its place. */
+  enqueue(onToken: () => void, priority: Priority = 'normal'): void {
+    if (!priorities.some((other) => this.#queues[other].has(onToken))) {
+      this.#queues[priority].add(onToken);
     }
-    this.#denied = false;
-    this.#latestPollPaid = hedge;
+    this.#handOut();
   }
 
-  #isHedge(): boolean {
-    if (this.#confirmedQueued) {
+  /** Removes `onToken` from the queue, and reports whether it was there. */
+  dequeue(onToken: () => void): boolean {
+    const wasQueued = priorities.some((priority) => this.#queues[priority].delete(onToken));
+    if (!this.#hasBacklog) {
+      clearTimeout(this.#timer);
+    }
+    return wasQueued;
+  }
+
+  /** Resolves to true with a token, and to false as soon as `signal` is aborted. */
+  async take(signal: AbortSignal | undefined): Promise<boolean> {
+    let onToken!: () => void;
+    const token = new Promise<void>((resolve) => {
+      onToken = resolve;
+    });
+    this.enqueue(onToken);
+    const taken = await settled(token, signal);
+    this.dequeue(onToken);
+    return taken;
+  }
+
+  /** Takes tokens for background work, unless callers may need them. */
+  takeSpare(tokens: number): boolean {
+    if (this.#hasBacklog || this.#bucket.tokens(performance.now()) < spareLevel) {
       return false;
     }
-    // A node "lags" if it has served nothing since its poll should have ended, while another node
-    // has. Such a node is probably not working on that poll. So a new poll is a duplicate only if
-    // some poll is open at a node that does not lag.
-    const open = [...this.#open.values()];
-    const lagging = new Set<string>();
-    for (const { node, endsAt, overdue } of open) {
-      if (overdue && this.#transport.endpoints.lagsSince(node, endsAt)) {
-        lagging.add(node);
+    for (let i = 0; i < tokens; i++) {
+      this.#take();
+    }
+    return true;
+  }
+
+  /** Credits an attempt that has ended with a result or with `error`, if it made progress. */
+  earn(error: LeaseError | undefined, { paid }: { paid: boolean }): void {
+    if (!error || showsCapacity(error)) {
+      this.#bucket.earn(performance.now(), { paid, backlog: this.#hasBacklog });
+      queueMicrotask(() => this.#handOut()); // after the caller has handled the outcome
+    }
+  }
+
+  get #hasBacklog(): boolean {
+    return priorities.some((priority) => this.#queues[priority].size > 0);
+  }
+
+  #take(): void {
+    this.#bucket.take(performance.now(), { jitter: 0.8 + Math.random() / 2 });
+  }
+
+  #handOut(): void {
+    while (this.#hasBacklog) {
+      clearTimeout(this.#timer);
+      let priority = priorities.find((each) => this.#queues[each].size > 0)!;
+      const delayMs = this.#bucket.readyAt(priority) - performance.now();
+      if (delayMs > 0) {
+        this.#timer = setTimeout(() => this.#handOut(), Math.ceil(delayMs));
+        return;
       }
-    }
-    return open.some(({ node }) => !lagging.has(node));
-  }
-
-  /**
-   * Reports whether a poll that should have ended at or after `time` is overdue. If the connections
-   * were replaced at `time`, this suggests that the new ones are dead too.
-   */
-  isOverdueSince(time: number): boolean {
-    return [...this.#open.values()].some(({ overdue, endsAt }) => overdue && endsAt >= time);
-  }
-
-  sent(number: number, poll: OpenPoll): void {
-    this.#open.set(number, poll);
-  }
-
-  overdue(number: number): void {
-    this.#open.get(number)!.overdue = true;
-    this.#updateQueued(number, { queued: false });
-  }
-
-  ended(number: number, { held }: { held: boolean }): void {
-    const heldOnTime = held && !this.#open.get(number)!.overdue;
-    this.#updateQueued(number, { queued: heldOnTime });
-    this.#open.delete(number);
-  }
-
-  /** Updates `#confirmedQueued` from poll `number`, unless a newer poll has already done so. */
-  #updateQueued(number: number, { queued }: { queued: boolean }): void {
-    if (number < this.#newestReportedPoll) {
-      return;
-    }
-    this.#newestReportedPoll = number;
-    this.#confirmedQueued = queued;
-    if (queued && this.#latestPollPaid) {
-      // The latest poll was no duplicate after all: the wait needs it to stay in the queue.
-      this.#latestPollPaid = false;
-      this.#transport.hedges.refund();
+      const overtakes = priority === 'urgent' && this.#queues.normal.size > 0;
+      this.#urgentRun = overtakes ? this.#urgentRun + 1 : 0;
+      if (this.#urgentRun > maxUrgentRun) {
+        this.#urgentRun = 0;
+        priority = 'normal';
+      }
+      const [onToken] = this.#queues[priority];
+      this.dequeue(onToken!);
+      this.#take();
+      onToken!();
     }
   }
+}
+
+/** Reports whether `error` comes from a cluster that works, and is not overloaded. */
+function showsCapacity(error: LeaseError): boolean {
+  if (error.reason === 'EXHAUSTED') {
+    // A quota or a limit of one key is no overload.
+    return error.retryAfterMs > 0 && Boolean(error.metadata['quota'] || error.metadata['key']);
+  }
+  return !['RESTORING', 'ROLLED_BACK'].includes(error.reason) && !isUnserved(error);
 }

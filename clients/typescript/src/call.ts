@@ -1,16 +1,15 @@
 import { Attempts, type Attempt } from './attempts.js';
+import type { Priority } from './budget.js';
 import { CallOutcome } from './calloutcome.js';
 import { OutcomeUnknownError, isUnserved, type LeaseError } from './errors.js';
 import { Limit, untilAborted } from './limit.js';
-import { backoff, lingerHedgeMs, minAttemptMs } from './retry.js';
+import { lingerHedgeMs, minAttemptMs } from './retry.js';
 import type { Request, Transport } from './transport.js';
 import { noResponseError } from './unanswered.js';
 
 const maxOpenAttempts = 8;
 /** The maximum interval between reports of a delayed call. */
 const maxReportMs = 2000;
-/** See `#weight`. */
-const renewalsPerWeight = 125;
 
 /**
  * Call sends one request to the cluster, if necessary to several nodes, and returns the first
@@ -20,12 +19,12 @@ const renewalsPerWeight = 125;
  * - A retry replaces an attempt that has failed.
  * - A hedge is an extra attempt while a slow one is still open.
  *
- * For example, with a hedge delay of 100 ms:
+ * Both wait for a token from the budget. For example, with a hedge delay of 100 ms:
  *
  *       0 ms  `run` sends the request to node A, which hangs.
  *     100 ms  `#hedge` also sends it to node B.
- *     105 ms  B responds that it is unavailable. `#onUnserved` plans a retry, after a backoff.
- *     110 ms  `#retry` sends the request to node C.
+ *     105 ms  B responds that it is unavailable. `#onUnserved` queues for another token.
+ *     110 ms  `#onToken` sends the request to node C.
  *     115 ms  C responds. `#onSuccess` ends the call, which cancels the attempt at A.
  *
  * A node has "served" an attempt if it has returned a result, or a definite error such as that the
@@ -43,9 +42,8 @@ export class Call<T> {
   readonly #attemptsLimit: Limit;
   readonly #attempts: Attempts;
   readonly #outcome: CallOutcome<T>;
-  /** Runs the call's next step: a hedge, a retry or the finish. Only one step is ever planned. */
+  /** Runs the call's next step: a hedge or the finish. Only one step is ever planned. */
   #timer: ReturnType<typeof setTimeout> | undefined;
-  #failures = 0;
 
   constructor(transport: Transport, request: Request<T>, limit: Limit) {
     this.#transport = transport;
@@ -61,34 +59,21 @@ export class Call<T> {
   /** Sends the request until a node serves it or the limit ends. */
   async run(): Promise<T> {
     const reports = setInterval(() => this.#reportDelay(), this.#reportIntervalMs);
-    const first = { node: this.#transport.endpoints.current, began: performance.now() };
-    this.#start(first, { fresh: false });
-    this.#schedule(this.#hedgeDelay, () => this.#hedge());
+    if (this.#request.cause) {
+      this.#requestAttempt();
+    } else {
+      this.#start(this.#transport.endpoints.current, { paid: false });
+    }
 
     // Timers and responses drive the call from here. Wait until they, or the limit, end it.
     await untilAborted(this.#attemptsLimit.signal);
+    this.#transport.budget.dequeue(this.#onToken);
     await this.#attempts.allHandled(); // canceling them can make the outcome unknown
     clearInterval(reports);
     clearTimeout(this.#timer);
     this.#attemptsLimit.end();
 
     return this.#outcome.valueOrThrow(this.#callerLimit);
-  }
-
-  /** How expensive the request is to repeat: from 0 for most, to 8 for a batch of 1000 renewals. */
-  get #weight(): number {
-    const renewals = this.#request.body?.['renewals'];
-    return Array.isArray(renewals) ? Math.floor(renewals.length / renewalsPerWeight) : 0;
-  }
-
-  /** The tokens that a hedge takes from the budget. */
-  get #hedgeCost(): number {
-    return 1 + this.#weight;
-  }
-
-  /** The backoff grows with each failure, and starts higher for an expensive request. */
-  get #backoffStep(): number {
-    return this.#failures + 2 * this.#weight;
   }
 
   /**
@@ -112,89 +97,65 @@ export class Call<T> {
     this.#timer = setTimeout(step, Math.ceil(ms));
   }
 
-  /** Replaces a failed attempt. If that is not possible now, tries again after a hedge delay. */
-  #retry(): void {
-    const delay = this.#hedgeDelay;
-    // A retry follows a failure, so the open attempts may still be recent. Report only those that
-    // have taken a whole hedge delay as overdue.
-    for (const { node, began } of this.#attempts.open) {
-      if (performance.now() - began >= delay) {
-        this.#transport.endpoints.overdue(node);
-      }
-    }
-
-    const node = this.#mayStartAttempt ? this.#endpointForRetry(delay) : undefined;
-    if (!node) {
-      this.#schedule(delay, () => this.#retry());
-      return;
-    }
-    const attempt = { node, began: performance.now() };
-    // A call that keeps failing tries a new connection, even if other calls succeed on the pool.
-    const keepsFailing = !this.#isEarlyInCall(attempt.began);
-    this.#start(attempt, { fresh: keepsFailing });
-    this.#schedule(delay, () => this.#hedge());
-  }
-
-  #endpointForRetry(hedgeDelayMs: number): string | undefined {
-    // An endpoint is "silent" if it has left a request unanswered that another endpoint then
-    // served. Early in the call, a retry there would probably waste a hedge delay. Later, it may be
-    // the only endpoint that works.
-    return this.#isEarlyInCall(performance.now())
-      ? this.#attempts.nextEndpointAvoidingSilent(hedgeDelayMs)
-      : this.#attempts.nextEndpoint(hedgeDelayMs);
-  }
-
-  /** The early part of a call lasts 500 ms per configured endpoint, so 1.5 s with three. */
-  #isEarlyInCall(time: number): boolean {
-    return time - this.#began < this.#transport.endpoints.redialMs;
-  }
-
   /** Adds an attempt, because the open ones have had no response for a hedge delay. */
   #hedge(): void {
-    const delay = this.#hedgeDelay;
     for (const { node } of this.#attempts.open) {
       this.#transport.endpoints.overdue(node);
     }
+    this.#requestAttempt();
+  }
 
-    const node = this.#mayStartAttempt ? this.#attempts.nextEndpoint(delay) : undefined;
+  /** Queues for the token of a retry or a hedge, if one is allowed. */
+  #requestAttempt(): void {
+    clearTimeout(this.#timer);
+    if (this.#attempts.openCount > 0) {
+      this.#schedule(this.#hedgeDelay, () => this.#hedge());
+    }
+    if (this.#nextEndpoint()) {
+      this.#transport.budget.enqueue(this.#onToken, this.#priority);
+    } else if (this.#attempts.openCount === 0) {
+      this.#finish(); // there is no time left
+    }
+  }
+
+  get #priority(): Priority {
+    if (this.#request.renewal) {
+      return 'urgent';
+    }
+    const wasRejected = this.#request.cause?.retryAfterMs && !this.#attempts.anySent;
+    return wasRejected ? 'spare' : 'normal';
+  }
+
+  readonly #onToken = (): void => {
+    const node = this.#nextEndpoint();
     if (node) {
-      this.#hedgeWithinBudget(node);
+      this.#start(node, { paid: true });
+    } else if (this.#attempts.openCount === 0) {
+      this.#finish();
     }
-    this.#schedule(delay, () => this.#hedge());
-  }
+  };
 
-  /**
-   * Starts a hedge at `node`. A hedge that repeats work in progress costs tokens from a budget that
-   * all calls share, so that hedges cannot multiply the load on a slow cluster.
-   */
-  #hedgeWithinBudget(node: string): void {
-    if (this.#attempts.wouldDuplicateWork(node)) {
-      const paid = this.#transport.hedges.spend(this.#hedgeCost);
-      if (!paid) {
-        return;
-      }
+  /** Returns where to send a retry or a hedge, or undefined if none is allowed now. */
+  #nextEndpoint(): string | undefined {
+    const hasTime = !this.#finished.signal.aborted && this.#callerLimit.leftMs >= minAttemptMs;
+    if (!hasTime || this.#attempts.openCount >= maxOpenAttempts) {
+      return undefined;
     }
-    // If an attempt on the current connection pool is still open, its connection may be dead, and
-    // the pool's other connections too. So use a new connection.
-    const poolIsSuspect = this.#attempts.anyBusy;
-    this.#start({ node, began: performance.now() }, { fresh: poolIsSuspect });
+    // An endpoint is "silent" if it has left a request unanswered that another endpoint then
+    // served. Early in the call, an attempt there would probably waste a hedge delay. Later, it may
+    // be the only endpoint that works.
+    const isEarlyInCall = performance.now() - this.#began < this.#transport.endpoints.redialMs;
+    return isEarlyInCall
+      ? this.#attempts.nextEndpointAvoidingSilent(this.#hedgeDelay)
+      : this.#attempts.nextEndpoint(this.#hedgeDelay);
   }
 
-  /** Whether the limits on time and open attempts allow another attempt. */
-  get #mayStartAttempt(): boolean {
-    // Require only half of minAttemptMs: #onUnserved may plan a retry for when exactly minAttemptMs
-    // is left, and a slightly late timer must not cancel it.
-    const hasTime = this.#callerLimit.leftMs >= minAttemptMs / 2;
-    return hasTime && this.#attempts.openCount < maxOpenAttempts;
-  }
-
-  /** Sends an attempt, on a new connection if `fresh` is set. */
-  #start(attempt: Attempt, { fresh }: { fresh: boolean }): void {
-    const response = this.#transport.send(
-      attempt.node,
-      { ...this.#request, fresh },
-      this.#attemptsLimit.signal,
-    );
+  /** Sends an attempt, and plans a hedge. */
+  #start(node: string, { paid }: { paid: boolean }): void {
+    const attempt = { node, began: performance.now(), paid };
+    // If `node` is busy, no endpoint has responded, so the pooled connections may be dead.
+    const request = { ...this.#request, paid, fresh: this.#attempts.isBusy(node) };
+    const response = this.#transport.send(node, request, this.#attemptsLimit.signal);
     const handled = response.then(
       (value) => this.#onSuccess(attempt, value),
       (error: LeaseError) => {
@@ -206,10 +167,13 @@ export class Call<T> {
       },
     );
     this.#attempts.started(attempt, handled);
+    this.#schedule(this.#hedgeDelay, () => this.#hedge());
   }
 
-  #markServed(attempt: Attempt): void {
+  #markServed(attempt: Attempt, rejection?: LeaseError): void {
     this.#attempts.ended(attempt);
+    this.#transport.budget.dequeue(this.#onToken);
+    this.#transport.budget.earn(rejection, attempt);
     this.#transport.served(attempt.node);
   }
 
@@ -240,7 +204,7 @@ export class Call<T> {
    */
   #onRejection(attempt: Attempt, error: LeaseError): void {
     const overloaded = error.reason === 'EXHAUSTED';
-    this.#markServed(attempt);
+    this.#markServed(attempt, error);
     if (!overloaded) {
       // An overloaded node rejects quickly. Measuring that would lead to more hedges.
       this.#measure(attempt);
@@ -279,16 +243,12 @@ export class Call<T> {
     this.#transport.failed(attempt.node, error);
     this.#outcome.failed(attempt.node, error);
 
-    const spareMs = this.#callerLimit.leftMs - minAttemptMs;
-    const mayRetry = !this.#outcome.isRejected && spareMs > 0;
     if (this.#outcome.allInWrongCluster) {
       // Every endpoint belongs to another cluster, so no retry can help.
       this.#outcome.giveUp(error);
       this.#finish();
-    } else if (mayRetry) {
-      const delay = backoff(this.#backoffStep);
-      this.#failures++;
-      this.#schedule(Math.min(spareMs, delay), () => this.#retry());
+    } else if (!this.#outcome.isRejected) {
+      this.#requestAttempt();
     } else if (this.#attempts.openCount === 0) {
       // There is no retry, and no open attempt that could still succeed.
       this.#finish();
@@ -307,6 +267,8 @@ export class Call<T> {
         this.#transport.warnings.failed(node, error);
       }
     }
-    this.#request.onDelay?.(error!);
+    if (error) {
+      this.#request.onDelay?.(error);
+    }
   }
 }

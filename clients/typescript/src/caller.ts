@@ -5,7 +5,7 @@ import { Limit } from './limit.js';
 import { keepUnknown } from './outcome.js';
 import { Semaphore } from './semaphore.js';
 import type { Request, Transport } from './transport.js';
-import type { CallOptions } from './types.js';
+import { recovery, type CallOptions } from './types.js';
 
 /** Each open call needs a connection, and nodes limit the connections of a host. */
 const maxOpenCalls = 64;
@@ -38,6 +38,9 @@ export class Caller {
   ): Promise<T> {
     const timeoutMs = checkTimeout('timeoutMs', options.timeoutMs ?? this.timeoutMs);
     const limit = new Limit(timeoutMs, options.signal);
+    request.cause = options[recovery]
+      ? new UnavailableError(`${request.operation}: request not sent: too many are being retried`)
+      : undefined;
     const semaphore = this.#openCalls.get(request.path);
     try {
       if (semaphore) {

@@ -109,6 +109,9 @@ export class CallOutcome<T> {
     if (this.#rejection) {
       throw keepUnknown(this.#request, this.#rejection);
     }
+    if (!this.#latestError && this.#request.cause) {
+      throw keepUnknown(this.#request, this.#request.cause); // no attempt was sent
+    }
     throw finalError(this.#request, limit, this.bestError!);
   }
 }

@@ -221,6 +221,7 @@ export class Client {
           path: '/v1/renew-session',
           body,
           mutates: true,
+          renewal: true,
           lingers: true, // the leader may delay it on purpose, to commit many renewals together
           onDelay,
           read: convert.sessionResult,
@@ -355,6 +356,7 @@ export class Client {
       path: `/v1/${operation}`,
       body,
       mutates: true,
+      renewal: operation === 'renew',
       read: convert.result,
     };
     return this.#caller.call(request, options);
@@ -372,6 +374,8 @@ export class Client {
       path: `/v1/${operation}-batch`,
       body,
       mutates: true,
+      renewal: operation === 'renew',
+      lingers: size > 100, // a large batch is slow, and expensive to repeat
       onDelay: options.onDelay,
       read: (fields, sentAt) => convert.outcomes(fields, sentAt, size),
     };

@@ -1,14 +1,13 @@
-import type { Limit } from './limit.js';
-import { builtin, type IncomingMessage } from './node.js';
+import { configureTimer, type Limit } from './limit.js';
+import { builtin, type Agent, type IncomingMessage, type Socket } from './node.js';
 
 /** A function compatible with the global `fetch`. */
 export type Fetch = (url: string, init: RequestInit) => Promise<Response>;
 
-/**
- * How long an idle connection is kept: less than nodes and common proxies would keep it. After a
- * certificate change, this timeout is also what closes the old pool's connections.
- */
-const idleMs = 4000;
+/** How long an idle connection is kept: less than a node's 2 min, and a common proxy's 60 s. */
+const idleMs = 50_000;
+/** An unfinished TCP handshake keeps Node.js running, so a background request limits it. */
+const backgroundConnectMs = 2000;
 /** The minimum time between replacements of the pools. */
 const replaceIntervalMs = 5000;
 /** A pooled response that takes this long shows a slow but live connection. */
@@ -26,7 +25,7 @@ const slowResponseMs = 100;
  *
  * A "long read" is a request that is normally silent for a while: a watch, or an acquire that waits
  * for a held key. It would be slow to notice a dead connection, so step 4 also shortens its
- * timeout. See "Silent connections" in docs/internals/client-retries.md.
+ * timeout.
  */
 export class Connections {
   /** When the pools were last replaced. */
@@ -36,10 +35,10 @@ export class Connections {
   /** The start time of each long read in progress, by its timeout. */
   readonly #longReads = new Map<Limit, number>();
   /**
-   * One pool each for node:http and node:https. Dropping a pool leaves its requests open, and its
-   * idle connections to expire.
+   * Two pools for each origin. A connection carries one request at a time, so renewals have a pool
+   * of their own, from which no other request can take their connection.
    */
-  readonly #pools = new Map<object, { agent: object; secureContext: object | undefined }>();
+  readonly #pools = new Map<string, { agent: Agent; secureContext: object | undefined }>();
   /** Used instead of the pools if the user has passed a `fetch`, or if this is not Node.js. */
   readonly #fetch: Fetch | undefined;
   /** Returns the TLS settings. The result is a new object after the certificates have changed. */
@@ -53,8 +52,31 @@ export class Connections {
     this.#secureContext = secureContext;
   }
 
-  /** Sends a request, on a new connection if `fresh` is set. */
-  async fetch(url: string, init: RequestInit, { fresh }: { fresh: boolean }): Promise<Response> {
+  /** Whether the client controls its connections. */
+  get pooled(): boolean {
+    return !this.#fetch;
+  }
+
+  /** Returns how many connections to keep to each node: enough for two polls and a watch. */
+  wanted({ renewal }: { renewal: boolean }): number {
+    return renewal ? 1 : Math.min(3, 1 + this.#longReads.size);
+  }
+
+  /** Returns how many pooled connections to `node` are open, whether idle or in use. */
+  count(node: string, pool: { renewal: boolean }): number {
+    const { sockets, freeSockets } = this.#pools.get(poolName(node, pool))?.agent ?? {};
+    return [sockets, freeSockets].flatMap((lists) => Object.values(lists ?? {}).flat()).length;
+  }
+
+  /**
+   * Sends a request, on a new connection if `fresh` is set. With `background`, the request does not
+   * keep the process alive.
+   */
+  async fetch(
+    url: string,
+    init: RequestInit,
+    { renewal = false, fresh = false, background = false },
+  ): Promise<Response> {
     if (this.#fetch) {
       // The fetch API cannot ask for a new connection. It can only close the connection after use,
       // so that the next request does not get it. Browsers ignore the header.
@@ -67,7 +89,7 @@ export class Connections {
     const secure = /^https:/i.test(url) || this.#secureContext;
     const http = builtin(secure ? 'node:https' : 'node:http')!;
     const secureContext = await this.#secureContext?.();
-    const pooledAgent = this.#pooledAgent(http, secureContext);
+    const pooledAgent = this.#pooledAgent(poolName(url, { renewal }), http, secureContext);
     const agent = fresh ? new http.Agent({ secureContext }) : pooledAgent;
 
     const { method, headers, body, signal } = init;
@@ -76,21 +98,26 @@ export class Connections {
         resolve([bodyStream(message), { status: message.statusCode, headers: message.headers }]);
       });
       request.on('error', (cause) => reject(new TypeError('fetch failed', { cause })));
+      if (background) {
+        request.on('socket', runInBackground);
+      }
       request.end(body);
     });
     return new Response(stream, head);
   }
 
-  /** Returns the pool for `http`, which it replaces if the certificates have changed. */
+  /** Returns the named pool, which it replaces if the certificates have changed. */
   #pooledAgent(
-    http: { Agent: new (options: object) => object },
+    name: string,
+    http: { Agent: new (options: object) => Agent },
     secureContext: object | undefined,
-  ): object {
-    let pool = this.#pools.get(http);
+  ): Agent {
+    let pool = this.#pools.get(name);
     if (!pool || pool.secureContext !== secureContext) {
+      retire(pool?.agent);
       const agent = new http.Agent({ secureContext, keepAlive: true, timeout: idleMs });
       pool = { agent, secureContext };
-      this.#pools.set(http, pool);
+      this.#pools.set(name, pool);
     }
     return pool.agent;
   }
@@ -127,6 +154,7 @@ export class Connections {
     const untilReplacementMs = this.replacedAt + replaceIntervalMs - now;
     if (untilReplacementMs <= 0) {
       this.replacedAt = now;
+      this.#pools.forEach(({ agent }) => retire(agent));
       this.#pools.clear();
     }
     // If it is too soon to replace the pools, the long reads time out when that becomes possible.
@@ -141,6 +169,26 @@ export class Connections {
       }
     }
   }
+}
+
+function poolName(url: string, { renewal }: { renewal: boolean }): string {
+  return `${new URL(url).origin} ${renewal}`;
+}
+
+/** Closes a pool's connections as soon as they are idle. */
+function retire(agent: Agent | undefined): void {
+  if (agent) {
+    agent.maxFreeSockets = 0;
+    for (const socket of Object.values(agent.freeSockets).flat()) {
+      socket.destroy();
+    }
+  }
+}
+
+function runInBackground(socket: Socket): void {
+  socket.unref(); // until the pool uses it for another request
+  const timer = setTimeout(() => socket.connecting && socket.destroy(), backgroundConnectMs);
+  configureTimer(timer, { keepAlive: false });
 }
 
 /** Converts the body of a Node.js response to the kind of stream that `fetch` returns. */

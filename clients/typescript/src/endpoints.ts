@@ -2,6 +2,7 @@ import { Health } from './health.js';
 
 /** Multiplied by the number of configured endpoints, this gives `redialMs`: 1.5 s for three. */
 const redialIntervalMs = 500;
+const maxRedialIntervalMs = 4000;
 /** Limits the discovered members. It exceeds the size of any cluster. */
 const maxMembers = 32;
 
@@ -46,6 +47,11 @@ export class Endpoints {
     return this.#order[0]!;
   }
 
+  /** The configured endpoints and the discovered members. */
+  get known(): string[] {
+    return [...new Set([...this.configured, ...this.#members.values()])];
+  }
+
   get byPreference(): string[] {
     return [...this.#order];
   }
@@ -67,8 +73,7 @@ export class Endpoints {
     }
     this.#members = members;
 
-    const known = [...this.configured, ...members.values()];
-    this.#drop(this.#order.filter((url) => !known.includes(url)));
+    this.#drop(this.#order.filter((url) => !this.known.includes(url)));
   }
 
   /**
@@ -96,7 +101,7 @@ export class Endpoints {
     if (this.#order.includes(url)) {
       this.#healthOf(url).suspect();
     }
-    if (this.#order.every((other) => this.needsRedial(other))) {
+    if (this.#order.every((other) => this.#healthOf(other).unhealthyMs >= this.redialMs)) {
       this.#putMembersOnTrial();
     }
   }
@@ -119,16 +124,19 @@ export class Endpoints {
     return this.#health.get(url)?.state === 'silent';
   }
 
-  /** Reports whether `url` has served nothing since `time`, while the current endpoint has. */
-  lagsSince(url: string, time: number): boolean {
-    const servedAt = this.#health.get(url)?.servedAt ?? -Infinity;
-    const currentServedAt = this.#health.get(this.current)?.servedAt ?? -Infinity;
-    return servedAt < time && currentServedAt > time;
-  }
-
-  /** Reports whether `url` has failed for so long that its pooled connections may be dead. */
-  needsRedial(url: string): boolean {
-    return (this.#health.get(url)?.unhealthyMs ?? 0) >= this.redialMs;
+  /**
+   * Reports whether to retry `url` on a new connection, which it allows at growing intervals. An
+   * address that no member advertises may be a load balancer, through which a new connection
+   * reaches a node that works.
+   */
+  takeRedial(url: string): boolean {
+    const health = this.#healthOf(url);
+    const tooSoon = health.unhealthyMs < this.redialMs || performance.now() < health.redialAt;
+    if (tooSoon || [...this.#members.values()].includes(url)) {
+      return false;
+    }
+    health.redialAt = performance.now() + Math.min(health.unhealthyMs, maxRedialIntervalMs);
+    return true;
   }
 
   #healthOf(url: string): Health {

@@ -104,6 +104,8 @@ export class Grant implements Lease {
    * attached to a session: then it is the session's renewals.
    */
   readonly renewals: Renewals;
+  /** The lease was lost before it was stopped, or an earlier release has failed. */
+  releaseIsRecovery = false;
   readonly #host: GrantHost;
 
   /**
@@ -453,6 +455,7 @@ export class Grant implements Lease {
   /** Fences the lease permanently. Only the first call has an effect. */
   #setFinalFence(reason: FenceReason, fenceCause: FenceCause, sourceError?: unknown): void {
     if (this.#fence.state !== 'final') {
+      this.releaseIsRecovery = reason === 'lease_lost' || this.#fence.state === 'temporary';
       this.#stopWatchingRollback();
       this.detach();
       this.#requestedSession?.giveUp(this); // or the session would keep the lease alive

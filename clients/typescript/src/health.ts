@@ -10,16 +10,13 @@ type State = 'healthy' | 'suspect' | 'silent';
 
 /** Health is what recent attempts have shown about one endpoint. */
 export class Health {
+  /** The earliest time for the next new connection. */
+  redialAt = -Infinity;
   #state: State = 'healthy';
-  #servedAt = -Infinity;
   #suspectedAt = 0;
 
   get state(): State {
     return this.#state;
-  }
-
-  get servedAt(): number {
-    return this.#servedAt;
   }
 
   get unhealthyMs(): number {
@@ -29,7 +26,6 @@ export class Health {
   /** Records that the endpoint has returned a result or a definite error. */
   served(): void {
     this.#state = 'healthy';
-    this.#servedAt = performance.now();
   }
 
   /** Records that an attempt has failed, or has taken too long. */

@@ -41,6 +41,10 @@ export class PollLedger {
     return this.#newest.number;
   }
 
+  get expectedCount(): number {
+    return this.#expected.size;
+  }
+
   get expectsResponse(): boolean {
     return this.#expected.size > 0;
   }

@@ -7,13 +7,27 @@ export interface IncomingMessage extends AsyncIterable<Uint8Array> {
   destroy(): void;
 }
 
+export interface Socket {
+  connecting: boolean;
+  destroy(): void;
+  unref(): void;
+}
+
+export interface Agent {
+  /** The connections that are in use, and those that are idle, in lists by address. */
+  sockets: Record<string, Socket[]>;
+  freeSockets: Record<string, Socket[]>;
+  maxFreeSockets: number;
+}
+
 interface ClientRequest {
   on(event: 'error', listener: (error: Error) => void): this;
+  on(event: 'socket', listener: (socket: Socket) => void): this;
   end(body: unknown): void;
 }
 
 interface HTTP {
-  Agent: new (options: object) => object;
+  Agent: new (options: object) => Agent;
   request(url: string, options: object, respond: (message: IncomingMessage) => void): ClientRequest;
 }
 

@@ -1,8 +1,8 @@
 import type { AcquireRequest } from './acquirerequest.js';
-import type { PollBudget } from './budget.js';
-import { HeldError, isUnserved, type LeaseError } from './errors.js';
+import { HeldError, LeaseError, isUnserved } from './errors.js';
 import type { Poll, PollLedger } from './ledger.js';
 import { Limit } from './limit.js';
+import type { PollBudget } from './pollbudget.js';
 import { pollHedgeMs } from './retry.js';
 import type { Transport } from './transport.js';
 import type { Result } from './types.js';
@@ -17,7 +17,7 @@ const maxPollTimeoutMs = 30_000;
 
 interface PollerOptions {
   ttlMs: number;
-  /** Tracks the open polls, to limit how many pile up at a slow leader. */
+  /** Learns the outcomes, which decide whether the next poll is free. */
   budget: PollBudget;
   /** Numbers the polls, and knows which are "expected": not yet passed to `onOutcome`. */
   ledger: PollLedger;
@@ -51,6 +51,8 @@ export class Poller {
   readonly #transport: Transport;
   readonly #request: AcquireRequest;
   readonly #options: PollerOptions;
+  /** By node: when its latest overdue poll was sent. A response that the key is held clears it. */
+  readonly #unansweredAt = new Map<string, number>();
 
   constructor(transport: Transport, request: AcquireRequest, options: PollerOptions) {
     this.#transport = transport;
@@ -69,18 +71,19 @@ export class Poller {
     const timeoutMs = Math.min(maxPollTimeoutMs, Math.max(minPollTimeoutMs, ttlMs));
     const limit = new Limit(queueMs + timeoutMs, signal);
 
-    // If a poll is overdue although it used the current pool, the pool's connections may be dead.
-    const needsNewConnection = budget.isOverdueSince(connections.replacedAt);
+    // If the wait is back at a node that was silent, the pool's connections may be dead.
+    const wasSilent = (this.#unansweredAt.get(node) ?? -Infinity) > connections.replacedAt;
 
     // Report an overdue poll as failed, so that the wait sends its next poll to another node.
     const toleratedLatencyMs = Math.max(pollHedgeMs, hedges.delay());
     const overdueTimer = setTimeout(() => {
-      budget.overdue(number);
-      this.#deliver(poll, noResponseError(request, node, 'no response yet'));
+      const error = noResponseError(request, node, 'no response yet');
+      this.#unansweredAt.set(node, poll.began);
+      budget.record(number, error, { overdue: true });
+      this.#deliver(poll, error);
     }, queueMs + toleratedLatencyMs);
 
-    budget.sent(number, { node, endsAt: poll.began + queueMs });
-    const attempt = { ...request, fresh: needsNewConnection };
+    const attempt = { ...request, paid: budget.paid, fresh: budget.paid && wasSilent };
     const sending = this.#transport.send(node, attempt, limit.signal);
     // `longRead` shortens `limit` if the connection turns out to be dead.
     const outcome = await connections.longRead(limit, sending).catch((error: LeaseError) => error);
@@ -90,9 +93,13 @@ export class Poller {
 
   #onEnded(poll: SentPoll, outcome: Result | LeaseError): void {
     const { budget, ledger } = this.#options;
-    budget.ended(poll.number, { held: outcome instanceof HeldError });
-
     const wasOverdue = !ledger.isExpected(poll.number);
+    const error = outcome instanceof LeaseError ? outcome : undefined;
+    budget.record(poll.number, error, { overdue: wasOverdue });
+    if (error instanceof HeldError) {
+      this.#unansweredAt.clear();
+    }
+
     if (wasOverdue) {
       if (isUnserved(outcome)) {
         return; // it has already been reported as failed

@@ -6,7 +6,7 @@ import type { Grant } from './grant.js';
 import { settled } from './limit.js';
 import { ReleaseRetrier, isTransient } from './releaseretrier.js';
 import type { Timing } from './timing.js';
-import type { CallOptions, ReleaseRequest, Result } from './types.js';
+import { recovery, type CallOptions, type ReleaseRequest, type Result } from './types.js';
 
 /**
  * Releaser frees the keys that a holder has given up, whether or not a caller still waits for that.
@@ -95,8 +95,9 @@ export class Releaser {
   /** Starts stage 2 for a batch of leases. */
   #startRelease(batch: Grant[]): Promise<void> {
     const expiresInMs = Math.max(...batch.map((grant) => grant.expiresInMs));
+    const noneWasHeld = batch.every((grant) => grant.releaseIsRecovery);
     const sending = this.#retrier.retryWhileOverloaded(expiresInMs, (options) =>
-      this.#sendReleases(batch, options),
+      this.#sendReleases(batch, noneWasHeld ? { ...options, [recovery]: true } : options),
     );
     const done = sending.finally(() => this.#onReleaseEnded(batch));
     batch.forEach((grant) => this.#runningReleases.set(grant, done));
@@ -110,6 +111,9 @@ export class Releaser {
   }
 
   #onReleaseFailed(batch: Grant[], error: LeaseError): void {
+    for (const grant of batch) {
+      grant.releaseIsRecovery = true;
+    }
     this.client.warnings.notReleased(batch[0]!.key, error);
     if (isTransient(error)) {
       batch.forEach((grant) => this.#overdueReleases.add(grant));

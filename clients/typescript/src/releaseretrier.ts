@@ -1,8 +1,14 @@
-import { isUnserved, rejectionWithDelay, type LeaseError } from './errors.js';
+import {
+  OutcomeUnknownError,
+  UnavailableError,
+  isUnserved,
+  rejectionWithDelay,
+  type LeaseError,
+} from './errors.js';
 import { Limit, configureTimer, sleep } from './limit.js';
-import { backoff, requestedDelay } from './retry.js';
+import { requestedDelay } from './retry.js';
 import { releaseGraceMs, type Timing } from './timing.js';
-import type { CallOptions } from './types.js';
+import { recovery, type CallOptions } from './types.js';
 
 /** Releases that have timed out are retried in rounds, with a pause before each. */
 const roundMs = 5000;
@@ -43,17 +49,20 @@ export class ReleaseRetrier {
     const limit = this.closed.aborted
       ? new Limit(releaseGraceMs)
       : new Limit(this.timing.releaseTimeoutMs(expiresInMs), this.closed);
+    let unknown: OutcomeUnknownError | undefined;
     try {
-      for (let failures = 0; ; failures++) {
+      for (let retried = false; ; retried = true) {
         try {
-          return await send({ timeoutMs: Math.ceil(limit.leftMs), signal: limit.signal });
+          const timeoutMs = Math.ceil(limit.leftMs);
+          return await send({ timeoutMs, signal: limit.signal, [recovery]: retried });
         } catch (error) {
           const rejection = rejectionWithDelay(error);
           if (!rejection) {
-            throw error;
+            // A retry that was not applied says nothing about an earlier call.
+            throw error instanceof UnavailableError ? (unknown ?? error) : error;
           }
-          const delayMs = Math.max(backoff(failures), requestedDelay(rejection));
-          const slept = await sleep(delayMs, limit.signal);
+          unknown = error instanceof OutcomeUnknownError ? error : unknown;
+          const slept = await sleep(requestedDelay(rejection), limit.signal);
           if (!slept) {
             throw error;
           }
@@ -79,6 +88,7 @@ export class ReleaseRetrier {
       const options = {
         timeoutMs: Math.ceil(roundMs - (performance.now() % roundMs)),
         signal: this.closed,
+        [recovery]: true,
       };
       await this.overdue.retry(options);
     }

@@ -9,7 +9,7 @@ export class RenewalQueue {
   readonly #queued = new Set<Grant>();
   #openBatches = 0;
 
-  constructor(readonly send: (batch: Grant[]) => Promise<unknown>) {}
+  constructor(readonly send: (batch: Grant[], when: { inRound: boolean }) => Promise<unknown>) {}
 
   has(grant: Grant): boolean {
     return this.#queued.has(grant);
@@ -24,14 +24,14 @@ export class RenewalQueue {
   }
 
   /** Sends the queued renewals, up to the limit on open batches. Each response sends more. */
-  flush(): void {
+  flush({ inRound } = { inRound: false }): void {
     for (const batch of batches(this.#queued)) {
       if (this.#openBatches === maxOpenBatches) {
         return;
       }
       this.#openBatches++;
       batch.forEach((grant) => this.#queued.delete(grant));
-      void this.send(batch).finally(() => {
+      void this.send(batch, { inRound }).finally(() => {
         this.#openBatches--;
         this.flush();
       });

@@ -46,6 +46,11 @@ export class Renewals {
     return this.#dueAt;
   }
 
+  /** Whether the latest renewal has failed, or has no response yet. */
+  get unconfirmed(): boolean {
+    return this.#lastStarted > this.#lastSucceeded;
+  }
+
   /** The error of the latest renewal, if it failed. */
   get failure(): LeaseError | undefined {
     return this.#failure;
@@ -62,7 +67,7 @@ export class Renewals {
     if (this.#failure && !isUnserved(this.#failure)) {
       return 'rejected';
     }
-    return this.#lastStarted > this.#lastSucceeded ? 'unreachable' : 'expired';
+    return this.unconfirmed ? 'unreachable' : 'expired';
   }
 
   /**

@@ -7,6 +7,7 @@ import { RenewalQueue } from './renewalqueue.js';
 import type { Session } from './session.js';
 import { SessionSlot } from './sessionslot.js';
 import { Ticker } from './ticker.js';
+import { recovery } from './types.js';
 
 /**
  * Renewer renews a holder's leases, and fences them at their deadlines.
@@ -24,7 +25,7 @@ export class Renewer {
   /** The leases that are not known to be attached. */
   readonly #standalone = new Set<Grant>();
   /** The standalone leases whose renewal is yet to be sent. */
-  readonly #queued = new RenewalQueue((batch) => this.#sendBatch(batch));
+  readonly #queued = new RenewalQueue((batch, when) => this.#sendBatch(batch, when));
   /** Opens and keeps the holder's current session, `#slot.session`. */
   readonly #slot: SessionSlot;
   /** The timer. It calls `#tick` at the earliest time that has been requested. */
@@ -194,11 +195,11 @@ export class Renewer {
       const soon = Math.min(now + this.host.timing.interval / 8, this.#nextRoundAt);
       this.#queueRenewals(notQueued.filter(({ renewalDueAt }) => renewalDueAt < soon));
     }
-    this.#queued.flush();
+    this.#queued.flush({ inRound: roundIsDue });
 
     const session = this.#sessionToRenew;
     if (session && (roundIsDue || now >= session.renewals.dueAt)) {
-      void session.renew(this.#cancelRequests.signal);
+      void session.renew(this.#cancelRequests.signal, { inRound: roundIsDue });
     }
   }
 
@@ -220,10 +221,11 @@ export class Renewer {
     }
   }
 
-  #sendBatch(batch: Grant[]): Promise<unknown> {
+  #sendBatch(batch: Grant[], { inRound }: { inRound: boolean }): Promise<unknown> {
     const session = this.#slot.session?.acceptsLeases ? this.#slot.session : undefined;
     return renewAll(this.host, batch, {
       signal: this.#cancelRequests.signal,
+      [recovery]: !inRound && batch.some(({ renewals }) => renewals.unconfirmed),
       session,
       report: this.report,
     });

@@ -4,10 +4,6 @@
 // A hedge is an extra attempt that is sent while a slow one is still open. The hedge delay is how
 // long the client waits before it sends one.
 
-const initialBackoffMs = 5;
-const maxBackoffMs = 500;
-const backoffGrowth = 1.2;
-
 /** With less time left, an attempt would probably be sent but canceled before its response. */
 export const minAttemptMs = 50;
 /** The minimum hedge delay of polls: acquires that the leader keeps open while the key is held. */
@@ -22,21 +18,6 @@ const minHedgeMs = 100;
 const firstHedgeMs = 250;
 const maxHedgeMs = 5000;
 
-// Hedges cost tokens from a bucket that holds hedgeBurst. Each served attempt adds hedgesPerCall.
-// Time adds tokens too, or a client whose node hangs would never earn one to try another node.
-const hedgeBurst = 10;
-const hedgesPerCall = 0.1;
-const hedgesPerSecond = 1;
-
-/**
- * Returns the jittered delay before retry `n`, from 0. It grows slowly, so that it adds little to
- * an outage.
- */
-export function backoff(n: number): number {
-  const delayMs = Math.min(maxBackoffMs, initialBackoffMs * backoffGrowth ** n);
-  return (delayMs * (1 + Math.random())) / 2;
-}
-
 /** Returns the retry delay that the server requested, or 0. Jitter adds up to half. */
 export function requestedDelay(error: { retryAfterMs: number }): number {
   return error.retryAfterMs * (1 + Math.random() / 2);
@@ -48,16 +29,12 @@ export class HedgePolicy {
   #latency = 0;
   #deviation = 0;
   #measured = false;
-  /** Tokens missing from the bucket. */
-  #spent = 0;
-  #refilledAt = 0;
 
   /** Records the latency of an attempt that was served. */
   observe(ms: number): void {
     this.#measured = true;
     this.#deviation += (Math.abs(ms - this.#latency) - this.#deviation) / 4;
     this.#latency += (ms - this.#latency) / 8;
-    this.#spent = Math.max(0, this.#spent - hedgesPerCall);
   }
 
   /**
@@ -67,23 +44,5 @@ export class HedgePolicy {
   delay(leftMs = Infinity, minMs = minHedgeMs): number {
     const usual = this.#measured ? this.#latency + 4 * this.#deviation : firstHedgeMs;
     return Math.min(Math.max(usual, minMs), maxHedgeMs, Math.max(minAttemptMs, leftMs / 3));
-  }
-
-  /** Takes tokens for a hedge, and reports whether there were enough. */
-  spend(tokens = 1): boolean {
-    const now = performance.now();
-    const elapsedSeconds = (now - this.#refilledAt) / 1000;
-    this.#spent = Math.max(0, this.#spent - elapsedSeconds * hedgesPerSecond);
-    this.#refilledAt = now;
-    if (this.#spent + tokens > hedgeBurst) {
-      return false;
-    }
-    this.#spent += tokens;
-    return true;
-  }
-
-  /** Puts a token back, for an attempt that was paid for as a hedge but was needed anyway. */
-  refund(): void {
-    this.#spent = Math.max(0, this.#spent - 1);
   }
 }

@@ -6,7 +6,7 @@ import { PendingReleases, type ReleaseBatch } from './pendingreleases.js';
 import type { Report } from './renewall.js';
 import { Renewals } from './renewals.js';
 import type { Timing } from './timing.js';
-import type { SessionResult } from './types.js';
+import { recovery, type SessionResult } from './types.js';
 
 /** A session's view of its holder. */
 export interface SessionHost {
@@ -116,8 +116,9 @@ export class Session implements GrantSession {
   }
 
   /** Renews the session. If more releases or detachments remain, another renewal follows. */
-  async renew(signal: AbortSignal): Promise<void> {
+  async renew(signal: AbortSignal, { inRound } = { inRound: false }): Promise<void> {
     const { client, timing } = this.#host;
+    const isExtra = !inRound && this.renewals.unconfirmed;
     const number = this.renewals.start(client.clock());
     const releases = this.#releases.nextBatch();
     const outcome = await client
@@ -128,6 +129,7 @@ export class Session implements GrantSession {
         releases: releases.grants.map((grant) => grant.releaseRequest),
         timeoutMs: Math.ceil(timing.window),
         signal,
+        [recovery]: isExtra,
         onDelay: (error) => this.#reportError(number, error),
       })
       .catch((error: LeaseError) => error);

@@ -1,5 +1,6 @@
 import { isUnserved, type LeaseError } from './errors.js';
 import { Session, type SessionHost } from './session.js';
+import { recovery } from './types.js';
 
 /** What a SessionSlot needs from the holder's renewer. */
 interface SlotHost extends SessionHost {
@@ -30,6 +31,7 @@ export class SessionSlot {
   /** Tries to open a session. It does not throw: without one, each lease is renewed on its own. */
   async open(now: number, signal: AbortSignal): Promise<void> {
     const { client, timing, owner } = this.host;
+    const isRepeated = this.#lastAttemptAt > -Infinity;
     this.#state = 'opening';
     this.#lastAttemptAt = now;
     try {
@@ -38,6 +40,7 @@ export class SessionSlot {
         ttlMs: timing.ttlMs,
         timeoutMs: Math.ceil(timing.window),
         signal,
+        [recovery]: isRepeated,
       });
       this.#state = new Session(this.host, opened);
     } catch (error) {

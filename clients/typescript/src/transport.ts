@@ -5,18 +5,18 @@
 // Every attempt goes through `#exchange`. It adds the token and the cluster's ID, chooses a
 // connection, and lets the ClusterGuard check that the response can be trusted.
 
+import { Budget } from './budget.js';
 import type { Clock } from './clock.js';
 import type { Connections } from './connections.js';
 import { Fields, failure, members } from './convert.js';
-import { Discovery } from './discovery.js';
 import { Endpoints } from './endpoints.js';
 import { LeaseError, UnavailableError, WrongClusterError } from './errors.js';
 import { ClusterGuard, type GuardOptions } from './guard.js';
 import { clusterIdHeader, type Identity } from './identity.js';
 import { unlessAborted } from './limit.js';
-import { Pacer } from './pacer.js';
 import { HedgePolicy, pollHedgeMs } from './retry.js';
 import { UnexpectedResponseError, describe, noResponseError } from './unanswered.js';
+import { Upkeep } from './upkeep.js';
 import type { Warnings } from './warnings.js';
 
 /** An HTTP API request and the decoder of its response. */
@@ -30,8 +30,17 @@ export interface Request<T> {
   mutates: boolean;
   /** The leader may delay the request to batch it, so its latency says nothing about the node. */
   lingers?: boolean;
+  /** It has its own connections, and gets tokens first. */
+  renewal?: boolean;
   /** Bypasses the pooled connections, which may be dead. */
   fresh?: boolean;
+  /** The attempt has taken a token, which also pays for a new connection if one is due. */
+  paid?: boolean;
+  /**
+   * Set if the request is itself recovery traffic, so that even its first attempt takes a token.
+   * The call fails with this error if it gets none.
+   */
+  cause?: LeaseError | undefined;
   /** Reports why the request is taking long, at least every 2 s until a node has served it. */
   onDelay?: (error: LeaseError) => void;
   /** The retry loop stores here the error of the latest attempt that may have been applied. */
@@ -74,6 +83,8 @@ interface Accepted {
 const notFromWebPage = { 'sec-leasenode-client': 'typescript' };
 
 const statusRequest = { operation: 'status', path: '/v1/status', mutates: false };
+/** The time that a node allows for a handshake. */
+const pingTimeoutMs = 10_000;
 
 /** Transport sends single attempts, and holds the state that calls, waits and watches share. */
 export class Transport {
@@ -83,10 +94,10 @@ export class Transport {
   readonly endpoints: Endpoints;
   readonly warnings: Warnings;
   readonly hedges = new HedgePolicy();
-  readonly pacer = new Pacer();
+  readonly budget = new Budget();
+  readonly upkeep: Upkeep;
   readonly #guard: ClusterGuard;
   readonly #getToken: () => string | Promise<string>;
-  readonly #discovery: Discovery | undefined;
   /** The nodes for which a call of `probe` is in progress. */
   readonly #probing = new Set<string>();
 
@@ -98,26 +109,20 @@ export class Transport {
     this.#getToken = options.token;
     this.endpoints = new Endpoints(endpoints);
     this.warnings = options.warnings;
-    if (!options.fixedEndpoints) {
-      const request = { ...statusRequest, read: members };
-      this.#discovery = new Discovery(this.endpoints, (node, signal) =>
-        this.send(node, request, signal),
-      );
-    }
+    this.upkeep = new Upkeep(this, options);
   }
 
   /** Records that `node` has served an attempt. */
   served(node: string): void {
     this.endpoints.served(node);
     this.warnings.served();
-    this.#discovery?.served(node);
+    this.upkeep.served(node);
   }
 
   /** Records that `node` has not served an attempt, so that the next goes elsewhere. */
   failed(node: string, error: LeaseError): void {
     this.endpoints.failed(node);
     this.warnings.failed(node, error);
-    this.#discovery?.failed();
   }
 
   /** Makes one attempt at a node. It settles as soon as `signal` is aborted. */
@@ -132,6 +137,7 @@ export class Transport {
       const { response, sentAt, verify } = await this.#exchange(node, request, headers, signal);
       const body = await unlessAborted(bodyOf(response), signal);
       verify();
+      this.upkeep.stayConnected ||= request.renewal || request.path === '/v1/acquire';
       return request.read(body, sentAt);
     } catch (error) {
       throw this.#describesOutcome(error, signal) ? error : noResponseError(request, node, error);
@@ -149,6 +155,32 @@ export class Transport {
     return !isAbortReason || error === this.#guard.rollback;
   }
 
+  /** Reads the addresses of the members, by ID. */
+  members(node: string, signal: AbortSignal): Promise<Map<string, string>> {
+    return this.send(node, { ...statusRequest, read: members }, signal);
+  }
+
+  /**
+   * Has a node authenticate a pooled connection, and reports whether it has responded. A node
+   * authenticates a request with a body before it looks at the path. It then rejects this unknown
+   * path, without involving another node.
+   */
+  async ping(node: string, { renewal }: { renewal: boolean }): Promise<boolean> {
+    const signal = AbortSignal.timeout(pingTimeoutMs); // keeps no process alive, unlike a Limit
+    try {
+      const headers = await this.#withAuthorization(notFromWebPage, signal);
+      const init = { method: 'POST', headers, body: '{}', signal };
+      const response = await this.connections.fetch(`${node}/v1/ping`, init, {
+        renewal,
+        background: true,
+      });
+      await response.text();
+      return response.status < 500;
+    } catch {
+      return false;
+    }
+  }
+
   /**
    * Sends a status request on a new connection, for a watch that has gone silent. If the node
    * responds, `#recordConnection` concludes that the pooled connections may be dead.
@@ -156,8 +188,11 @@ export class Transport {
   async probe(node: string, signal: AbortSignal): Promise<void> {
     if (!this.#probing.has(node)) {
       this.#probing.add(node);
-      const request = { ...statusRequest, fresh: true, read: () => {} };
-      await this.send(node, request, signal).catch(() => {});
+      const paid = await this.budget.take(signal);
+      if (paid) {
+        const request = { ...statusRequest, fresh: true, read: () => {} };
+        await this.send(node, request, signal).catch(() => {});
+      }
       this.#probing.delete(node);
     }
   }
@@ -165,14 +200,14 @@ export class Transport {
   /** Opens a stream of events. The caller reads it, and ends it with `signal`. */
   async open(
     node: string,
-    path: string,
+    { path, paid }: { path: string; paid: boolean },
     headers: Record<string, string>,
     signal: AbortSignal,
   ): Promise<{ body: ReadableStream<Uint8Array>; verify: Accepted['verify'] }> {
     if (this.#guard.rollback) {
       await this.#requireRestoredCluster(node, signal);
     }
-    const request = { operation: 'watch', path, mutates: false };
+    const request = { operation: 'watch', path, paid, mutates: false };
     const { response, verify } = await this.#exchange(node, request, headers, signal);
     const { body } = response;
     if (!body) {
@@ -225,7 +260,10 @@ export class Transport {
       redirect: 'error',
     };
     const fresh = connection !== 'pooled';
-    const fetching = this.connections.fetch(node + request.path, init, { fresh });
+    const fetching = this.connections.fetch(node + request.path, init, {
+      fresh,
+      renewal: request.renewal,
+    });
     const response = await unlessAborted(fetching, signal);
 
     this.#recordConnection(response, connection, began);
@@ -257,11 +295,12 @@ export class Transport {
     }
   }
 
-  #chooseConnection(node: string, request: { fresh?: boolean }): ConnectionKind {
+  #chooseConnection(node: string, request: { fresh?: boolean; paid?: boolean }): ConnectionKind {
     if (request.fresh) {
       return 'requested';
     }
-    return this.endpoints.needsRedial(node) ? 'redialed' : 'pooled';
+    const redial = request.paid && this.endpoints.takeRedial(node);
+    return redial ? 'redialed' : 'pooled';
   }
 
   /**

@@ -40,12 +40,17 @@ export interface Result extends LeaseRecord {
   sentAt: number;
 }
 
+/** @internal Marks a call as recovery traffic, so that even its first attempt takes a token. */
+export const recovery = Symbol('recovery');
+
 /** Options of every call. */
 export interface CallOptions {
   /** Cancels the call. The signal's reason becomes the error's cause. */
   signal?: AbortSignal | undefined;
   /** The timeout, including retries. Default: the client's timeout. */
   timeoutMs?: number | undefined;
+  /** @internal */
+  [recovery]?: boolean;
 }
 
 /** Identifies a lease. */

@@ -1,11 +1,11 @@
 import type { AcquireRequest } from './acquirerequest.js';
-import { PollBudget } from './budget.js';
 import { HeldError, LeaseError, LostError, OutcomeUnknownError, isUnserved } from './errors.js';
 import { PollLedger, type Poll } from './ledger.js';
-import { Limit, onAbort } from './limit.js';
+import { onAbort } from './limit.js';
 import { keepUnknown } from './outcome.js';
+import { PollBudget } from './pollbudget.js';
 import { Poller } from './poller.js';
-import { backoff } from './retry.js';
+import { requestedDelay } from './retry.js';
 import type { Transport } from './transport.js';
 import type { Result } from './types.js';
 
@@ -16,11 +16,11 @@ import type { Result } from './types.js';
 const secondPollMs = 10;
 /** How long the first poll stays queued if the second is late. */
 const firstPollMs = 250;
+/** The first poll after a failure is short, so that it confirms the wait quickly. */
+const rejoinPollMs = 10;
 const maxPollMs = 10_000;
 /** With less time left, the wait is over. */
 const minPollMs = 5;
-/** How soon to try again after the PollBudget has held a poll back. */
-const budgetIntervalMs = 250;
 /**
  * After this time, warn if the key is held by the waiter's own owner name, which suggests a
  * deadlock. Shorter waits are normal when callers in one process take turns at a key.
@@ -43,6 +43,8 @@ interface WaitOptions {
   ttlMs: number;
   /** Counts from when the request was created. */
   waitMs: number;
+  /** Even the first poll takes a token. */
+  recovery: boolean;
   /** Receives the errors after which the wait continues. */
   onPoll: (error: LeaseError) => void;
   signal?: AbortSignal | undefined;
@@ -68,7 +70,7 @@ export class Wait {
   readonly #transport: Transport;
   readonly #request: AcquireRequest;
   readonly #options: WaitOptions;
-  /** May hold a poll back while earlier ones have no response, to spare a slow cluster. */
+  /** Knows whether the next poll needs a token. */
   readonly #budget: PollBudget;
   /** Numbers the polls, and tracks whether one may have been granted without a response. */
   readonly #ledger: PollLedger;
@@ -89,8 +91,6 @@ export class Wait {
   #failures = 0;
   /** A quota was exceeded for which waiting does not help. */
   #overQuota = false;
-  /** An overloaded cluster has rejected a poll, and has admitted none since. */
-  #awaitingAdmission = false;
   /** The latest response that the key is held. */
   #lastHeldError: HeldError | undefined;
   /** The latest error that was retried. */
@@ -100,7 +100,7 @@ export class Wait {
     this.#transport = transport;
     this.#request = request;
     this.#options = options;
-    this.#budget = new PollBudget(transport);
+    this.#budget = new PollBudget(transport.budget);
     this.#ledger = new PollLedger(request);
     this.#poller = new Poller(transport, request, {
       ttlMs: options.ttlMs,
@@ -117,7 +117,14 @@ export class Wait {
     const stopListening = onAbort(signal, () => this.#cancel());
     try {
       return await new Promise((resolve, reject) => {
-        this.#settle = { resolve, reject };
+        // Leave the budget's queue first: a poll that followed the outcome could be granted.
+        const finishing =
+          <T>(settle: (outcome: T) => void) =>
+          (outcome: T) => {
+            this.#transport.budget.dequeue(this.#onToken);
+            settle(outcome);
+          };
+        this.#settle = { resolve: finishing(resolve), reject: finishing(reject) };
         if (signal?.aborted) {
           this.#cancel();
         } else {
@@ -148,24 +155,35 @@ export class Wait {
 
   /** Time in the queue counts against the lease, so a poll lasts at most a quarter of the TTL. */
   #nextPollLengthMs(): number {
-    const longestMs = this.#joiningQueue ? firstPollMs : maxPollMs;
+    const joiningMs = this.#ledger.sentCount === 0 ? firstPollMs : rejoinPollMs;
+    const longestMs = this.#joiningQueue ? joiningMs : maxPollMs;
     return Math.floor(Math.min(longestMs, this.#options.ttlMs / 4, this.#pollingLeftMs));
   }
 
-  /** Sends the next poll, if there is time and budget for one. */
-  #sendNextPoll(): void {
+  readonly #onToken = (): void => {
+    this.#budget.paid = true;
+    this.#sendNextPoll({ hasToken: true });
+  };
+
+  /** Sends the next poll if there is time for one, or queues for its token. */
+  #sendNextPoll({ hasToken } = { hasToken: false }): void {
     const ms = this.#nextPollLengthMs();
     const hasPolled = this.#ledger.sentCount > 0;
     if (ms <= 0 || (hasPolled && ms < minPollMs)) {
       this.#endIfOver();
       return;
     }
-    this.#budget.charge();
-    if (this.#budget.denied) {
-      this.#scheduleNextPoll(Math.min(budgetIntervalMs, this.#pollingLeftMs));
+    const leaderKeepsUp = this.#budget.confirmed && this.#ledger.expectedCount <= 1;
+    const isFree = hasPolled ? leaderKeepsUp : !this.#options.recovery;
+    if (!isFree && !hasToken) {
+      if (this.#pollingLeftMs < Infinity) {
+        this.#scheduleNextPoll(this.#pollingLeftMs); // ends the wait if no token comes
+      }
+      this.#transport.budget.enqueue(this.#onToken, this.#budget.priority);
       return;
     }
 
+    this.#transport.budget.dequeue(this.#onToken);
     void this.#poller.send(ms);
 
     const nextMs = (ms * 3) / 4; // before this poll ends, so that the wait keeps its place
@@ -188,18 +206,12 @@ export class Wait {
     this.#endIfOver();
   }
 
-  /** Lets the client's other calls learn of the node's health, and of the end of an overload. */
+  /** Lets the client's other calls learn of the node's health. */
   #reportToTransport(outcome: Result | LeaseError, poll: Poll): void {
     if (isUnserved(outcome)) {
       this.#transport.failed(poll.node, outcome);
     } else {
       this.#transport.served(poll.node);
-    }
-
-    const admitted = outcome instanceof HeldError || !(outcome instanceof LeaseError);
-    if (this.#awaitingAdmission && admitted) {
-      this.#awaitingAdmission = false;
-      this.#transport.pacer.admitted();
     }
   }
 
@@ -236,6 +248,13 @@ export class Wait {
     this.#failures = 0;
     this.#ledger.noteHeld(poll);
     this.#lastHeldError = error;
+    this.#transport.upkeep.stayConnected = true;
+    if (this.#budget.confirmed) {
+      const wasHeldBack = this.#transport.budget.dequeue(this.#onToken);
+      if (wasHeldBack) {
+        this.#scheduleNextPoll(0);
+      }
+    }
 
     const sameOwner = error.record.owner === this.#request.body.owner;
     if (sameOwner && performance.now() - this.#createdAt >= selfWaitWarningMs) {
@@ -277,32 +296,16 @@ export class Wait {
 
   /** Adjusts the time of the next poll, because the end of `poll` may have left none queued. */
   #reschedule(poll: Poll, error: LeaseError): void {
-    if (error.retryAfterMs > 0) {
-      void this.#delayForOverload(error);
-    } else if (!(error instanceof HeldError)) {
-      // The poll has failed. Join the queue anew, after a backoff.
+    if (!(error instanceof HeldError)) {
+      // The poll has failed. Join the queue anew, after any delay that the cluster asks for.
+      if (error.retryAfterMs > 0) {
+        this.#transport.budget.dequeue(this.#onToken);
+      }
       this.#joiningQueue = true;
-      this.#scheduleNextPoll(backoff(this.#failures - 1));
-    } else if (this.#budget.denied) {
-      // The budget has held the next poll back while `poll` was open. Try it again now.
-      this.#scheduleNextPoll(0);
+      this.#scheduleNextPoll(Math.min(requestedDelay(error), Math.max(0, this.#pollingLeftMs)));
     } else if (poll.endedEarly) {
       // `poll` was the newest, and has left the queue long before the next is due. Rejoin soon.
       this.#scheduleNextPoll(secondPollMs);
-    }
-  }
-
-  /** Delays the next poll for as long as an overloaded cluster needs. */
-  async #delayForOverload(rejection: LeaseError): Promise<void> {
-    clearTimeout(this.#timer);
-    this.#awaitingAdmission = true;
-    const sentBeforeDelay = this.#ledger.sentCount;
-    const limit = new Limit(Math.max(0, this.#pollingLeftMs), this.#cancelPolls.signal);
-    await this.#transport.pacer.wait(rejection, limit.signal);
-    limit.end();
-    // Continue unless the wait has ended, or another poll was sent meanwhile.
-    if (this.#running && this.#ledger.sentCount === sentBeforeDelay) {
-      this.#sendNextPoll();
     }
   }
 

@@ -5,7 +5,7 @@
 import { Fields, failure, queryOf, watchMessage } from './convert.js';
 import { LeaseError, UnavailableError } from './errors.js';
 import { Limit, onAbort, sleep, unlessAborted } from './limit.js';
-import { backoff, requestedDelay } from './retry.js';
+import { requestedDelay } from './retry.js';
 import type { Transport } from './transport.js';
 import type { WatchMessage, WatchOptions } from './types.js';
 import { noResponseError } from './unanswered.js';
@@ -32,14 +32,18 @@ export async function* watch(
   const { key, prefix, renewals, sync, signal } = options;
   const path = `/v1/watch${queryOf({ key, prefix, renewals, sync })}`;
   let position = options.after ?? '';
-  for (let failures = 0; !signal?.aborted; failures++) {
+  for (let paid = false; !signal?.aborted; paid = true) {
     const node = transport.endpoints.current;
     const controller = new AbortController();
     let requestedDelayMs = 0;
     try {
-      const stream = messages(transport, { node, path, position, controller, signal });
+      const stream = messages(transport, { node, path, position, paid, controller, signal });
       for await (const message of stream) {
-        failures = 0;
+        if (paid) {
+          paid = false;
+          transport.budget.earn(undefined, { paid: true });
+        }
+        transport.upkeep.stayConnected = true;
         // Only end the outage warning. transport.served() would also mark the endpoint as healthy,
         // but the connections that other calls use may be dead while this stream works.
         transport.warnings.served();
@@ -65,7 +69,8 @@ export async function* watch(
     } finally {
       controller.abort();
     }
-    await sleep(Math.max(backoff(failures), requestedDelayMs), signal);
+    await sleep(requestedDelayMs, signal);
+    await transport.budget.take(signal);
   }
 }
 
@@ -73,6 +78,8 @@ interface Connection {
   node: string;
   path: string;
   position: string;
+  /** It resumes the watch, and has taken a token. */
+  paid: boolean;
   /** Ends this connection. */
   controller: AbortController;
   /** The caller's signal, which ends the whole watch. */
@@ -86,7 +93,7 @@ async function* messages(transport: Transport, c: Connection): AsyncGenerator<Wa
   try {
     const headers: Record<string, string> =
       c.position === '' ? {} : { 'last-event-id': c.position };
-    const opening = transport.open(c.node, c.path, headers, c.controller.signal);
+    const opening = transport.open(c.node, c, headers, c.controller.signal);
     const { body, verify } = await withIdleTimeout(transport, c, opening);
 
     reader = body.getReader();

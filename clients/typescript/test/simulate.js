@@ -49,6 +49,7 @@ export function simulate(t, respond, options) {
   });
   /** Advances time until `promise` settles. */
   const run = async (promise) => {
+    const giveUpAt = now + 120_000;
     let done = false;
     promise
       .catch(() => {})
@@ -58,7 +59,7 @@ export function simulate(t, respond, options) {
     await flush();
     while (!done) {
       now += 10;
-      assert.ok(now < 120_000, 'it never settles');
+      assert.ok(now < giveUpAt, 'it never settles');
       t.mock.timers.tick(10);
       await flush();
     }

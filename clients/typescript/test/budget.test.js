@@ -1,0 +1,237 @@
+// Counts a client's requests and dials through failures, in simulated time.
+
+import assert from 'node:assert/strict';
+import test from 'node:test';
+import { Holder } from 'leasenode';
+import { Connections } from '../dist/cjs/connections.js';
+import { Limit } from '../dist/cjs/limit.js';
+import { simulate } from './simulate.js';
+
+const sleep = (ms) =>
+  new Promise((resolve) => {
+    setTimeout(resolve, ms);
+  });
+const never = () => new Promise(() => {});
+const failure = (reason, fields) => ({
+  error: { reason, message: reason, metadata: {}, ...fields },
+});
+
+/** Returns the response of a working cluster, in which the keys that start with "busy" are held. */
+async function serve(path, body) {
+  const lease = ({ key, owner, session = '0' }) => ({
+    ...{ key, owner, session, epoch: '1', forgotten_at_epoch: '0', evicted: false, attributes: {} },
+    ...{ lease_until_ms: 0, remaining_ms: 10_000, changed: true },
+  });
+  await sleep(body.wait_ms ?? 10);
+  if (body.key?.startsWith('busy')) {
+    return failure('LEASE_HELD', { record: lease({ ...body, owner: 'x' }), queue_position: 0 });
+  }
+  if (path.endsWith('-session')) {
+    const session = {
+      ...lease({ ...body, session: '1' }),
+      identity: '',
+      ttl_ms: 10_000,
+      leases: '1',
+    };
+    return body.owner === 'standalone'
+      ? failure('FORBIDDEN')
+      : { ...session, until_ms: 0, detachments: '0', acknowledged: '0', detached: [] };
+  }
+  const items = body.renewals ?? body.releases;
+  return items
+    ? { results: items.map((item) => ({ lease: lease(item), changed: true })) }
+    : lease({ key: 'k', owner: 'o', ...body });
+}
+
+/** Three nodes behind a pool of HTTP/1.1 connections. A node is 'up', 'killed' or 'frozen'. */
+class Nodes {
+  states = { a: 'up', b: 'up', c: 'up' };
+  /** Each request: its node, its path, its time, and whether it has dialed. */
+  sent = [];
+  #connections = new Set();
+
+  constructor(t) {
+    t.mock.getter(Connections.prototype, 'pooled', () => true);
+    t.mock.method(AbortSignal, 'timeout', (ms) => new Limit(ms).signal); // in simulated time
+    // Not mock.method, which would record every call.
+    const { fetch, count } = Connections.prototype;
+    t.after(() => Object.assign(Connections.prototype, { fetch, count }));
+    const nodes = this;
+    Connections.prototype.count = function (url, { renewal }) {
+      return nodes.#pool(this, new URL(url).host, renewal).length;
+    };
+    Connections.prototype.fetch = function (url, init, options) {
+      return nodes.#fetch(this, new URL(url), init, options);
+    };
+  }
+
+  set(node, state) {
+    this.states[node] = state;
+    for (const connection of this.#connections) {
+      if (connection.node === node && state === 'killed') {
+        this.#connections.delete(connection);
+        connection.reset?.();
+      }
+    }
+  }
+
+  /** Discards all data on the established connections, like a firewall. */
+  drop() {
+    for (const connection of this.#connections) {
+      connection.dropped = true;
+    }
+  }
+
+  #pool({ replacedAt }, node, renewal) {
+    const name = `${node} ${renewal} ${replacedAt}`;
+    return [...this.#connections].filter(({ pool }) => pool === name);
+  }
+
+  async #fetch(pool, { host: node, pathname: path }, init, { fresh, renewal = false }) {
+    const idle = fresh ? undefined : this.#pool(pool, node, renewal).find(({ reset }) => !reset);
+    this.sent.push({ node, path, at: performance.now(), dialed: !idle });
+    if (this.states[node] === 'killed') {
+      throw new TypeError('fetch failed', { cause: { syscall: 'connect' } });
+    }
+    const connection = idle ?? { node, pool: !fresh && `${node} ${renewal} ${pool.replacedAt}` };
+    this.#connections.add(connection);
+    const broken = new Promise((_, reject) => {
+      connection.reset = () => reject(new TypeError('the connection is closed'));
+    });
+    broken.catch(() => this.#connections.delete(connection));
+    const { reset } = connection;
+    init.signal.addEventListener('abort', reset);
+    const whenAlive = async (work) => {
+      const result = await Promise.race([work, broken]);
+      const silent = connection.dropped || this.states[node] === 'frozen';
+      return silent ? Promise.race([never(), broken]) : result;
+    };
+
+    if (path === '/v1/watch') {
+      const message =
+        '{"reset":false,"records":[],"synced":true,"events":[],"position":"1","index":"1","now_ms":0}';
+      const value = new TextEncoder().encode(`data: ${message}\n\n`);
+      let reads = 0;
+      const read = () => whenAlive(sleep(reads++ === 0 ? 0 : 4000).then(() => ({ value })));
+      const body = { getReader: () => ({ read, cancel: async () => {} }) };
+      return whenAlive({ ok: true, headers: new Headers(), body });
+    }
+    const body = await whenAlive(serve(path, JSON.parse(init.body) ?? {}));
+    init.signal.removeEventListener('abort', reset);
+    connection.reset = undefined;
+    const text = async () => JSON.stringify(body);
+    return { ok: !body.error, status: body.error ? 409 : 200, headers: new Headers(), text };
+  }
+}
+
+/** Starts a client with that many leases and waiters, and a watch, and lets it settle. */
+async function start(t, size) {
+  const nodes = new Nodes(t);
+  const { client, run } = simulate(t);
+  const holder = new Holder(client, { owner: 'o' });
+  const stop = new AbortController();
+  t.after(() => {
+    stop.abort();
+    holder.close();
+  });
+  const keys = Array.from({ length: size }, (_, i) => String(i));
+  const leases = await run(Promise.all(keys.map((key) => holder.acquire(key))));
+  for (const key of keys) {
+    holder.waitFor(`busy${key}`).catch(() => {});
+  }
+  const watched = { at: 0 };
+  void (async () => {
+    for await (const _ of client.watch({ key: 'k', signal: stop.signal })) {
+      watched.at = performance.now();
+    }
+  })();
+  /** Advances the time, and returns what was sent meanwhile. */
+  const pass = async (seconds) => {
+    const before = nodes.sent.length;
+    for (let i = 0; i < seconds; i++) {
+      await run(sleep(1000));
+    }
+    return nodes.sent.slice(before);
+  };
+  await pass(20);
+  return { nodes, client, leases, watched, pass, run };
+}
+
+for (const state of ['killed', 'frozen']) {
+  test(`client adds a request per second for ten minutes while all nodes are ${state}`, async (t) => {
+    const { nodes, client, leases, pass, run } = await start(t, 40);
+    const standalone = new Holder(client, { owner: 'standalone' });
+    t.after(() => standalone.close());
+    const lease = await run(standalone.acquire('k'));
+    for (const node of ['a', 'b', 'c']) {
+      nodes.set(node, state);
+    }
+    const first = await pass(20);
+    const freePolls = 40; // each waiter sends one before it notices the failure
+    assert.ok(first.length <= freePolls + 22 + 20 + 2 * 7, `${first.length} requests`);
+
+    leases.slice(1).forEach((lost) => lost.release().catch(() => {}));
+    client.get('k', { timeoutMs: 590_000 }).catch(() => {});
+    standalone.acquire('abandoned').catch(() => {});
+    const rest = await pass(580);
+    const scheduledRenewals = 2 * 0.3 * 580;
+    assert.ok(rest.length <= 580 + scheduledRenewals + 12, `${rest.length} requests`);
+
+    for (const node of ['a', 'b', 'c']) {
+      nodes.set(node, 'up');
+    }
+    const recovery = await pass(3);
+    assert.ok(lease.held && leases[0].held, 'the leases resume');
+    assert.ok(recovery.filter(({ path }) => path === '/v1/acquire').length >= 40, 'waiters rejoin');
+  });
+}
+
+test('renewals get three of four tokens', async (t) => {
+  const { nodes, pass } = await start(t, 40);
+  for (const node of ['a', 'b', 'c']) {
+    nodes.set(node, 'killed');
+  }
+  await pass(4);
+  const others = (await pass(20)).filter(({ path }) => path !== '/v1/renew-session').length;
+  assert.ok(others >= 4 && others < 8, `${others} other requests`);
+});
+
+for (const state of ['killed', 'frozen']) {
+  test(`client leaves a ${state} node without a dial, and reconnects later`, async (t) => {
+    const { nodes, leases, watched, pass } = await start(t, 1);
+    const { signal } = leases[0];
+    const { node: failed } = nodes.sent.findLast(({ path }) => path === '/v1/renew-session');
+    nodes.set(failed, state);
+    const sent = (await pass(15)).filter(
+      ({ node, path }) => node !== failed && path !== '/v1/ping',
+    );
+    assert.deepEqual(
+      sent.filter(({ dialed }) => dialed),
+      [],
+    );
+    assert.ok(sent.length <= 20, `${sent.length} requests`);
+    assert.ok(!signal.aborted && watched.at > performance.now() - 5000);
+
+    nodes.set(failed, 'up');
+    await pass(20);
+    const atRest = (await pass(60)).filter(({ node }) => node === failed);
+    assert.ok(atRest.length >= 4 && atRest.length <= 8, 'four connections, each used every 30 s');
+    assert.ok(!atRest.some(({ dialed }) => dialed));
+  });
+}
+
+test('client replaces dropped connections before its lease is fenced', async (t) => {
+  const { nodes, leases, watched, pass } = await start(t, 1);
+  const { signal } = leases[0];
+  nodes.drop();
+  const sent = await pass(15);
+  assert.ok(!signal.aborted && watched.at > performance.now() - 5000);
+  assert.ok(sent.length <= 50, `${sent.length} requests`);
+});
+
+test('client that only reads keeps no connections', async (t) => {
+  const nodes = new Nodes(t);
+  const { client, run } = simulate(t);
+  await run(client.get('k').then(() => sleep(10_000)));
+  assert.equal(nodes.sent.length, 1);
+});
