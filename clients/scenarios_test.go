@@ -5,9 +5,12 @@ package clients_test
 import (
 	"context"
 	"fmt"
+	"io"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -78,6 +81,7 @@ func TestScenarios(t *testing.T) {
 		{name: "eviction", run: scenarioEviction},
 		{name: "outage", run: scenarioOutage},
 		{name: "frozen nodes", run: scenarioFrozenNodes},
+		{name: "standing connections", run: scenarioStandingConnections},
 		{name: "silent connections", run: scenarioSilentConnections},
 		{name: "silent watch", run: scenarioSilentWatch},
 		{name: "wrong cluster", run: scenarioWrongCluster},
@@ -292,6 +296,31 @@ func scenarioFrozenNodes(t *testing.T, l language) {
 		require.Equal(t, uint64(1), d.do(driverRequest{Op: "acquire", Key: strconv.Itoa(node)}, "acquired").Epoch, "epoch")
 		cluster.Signal(node, syscall.SIGCONT)
 	}
+}
+
+// scenarioStandingConnections gives a holder the leader's address, and restarts a follower. The holder has no request
+// for that node, but must discover it and connect to it.
+func scenarioStandingConnections(t *testing.T, l language) {
+	cluster := scenarioCluster(t, 3)
+	cluster.AwaitAgreement()
+	leader := cluster.Leader()
+	d := l.start(t, driverConfig{TTLMs: scenarioLongTTLMs, endpoints: cluster.Endpoints(leader)})
+	d.do(driverRequest{Op: "acquire", Key: scenarioKey}, "acquired")
+
+	follower := (leader + 1) % 3
+	cluster.Nodes[follower].MetricsAddr = cluster.FreeAddr()
+	cluster.Kill(follower)
+	cluster.Start(follower)
+	connected := regexp.MustCompile(`(?m)^leasenode_connections\{pool="client"\} [1-9]`)
+	cluster.Eventually("the holder connects to the follower", func(context.Context) bool {
+		response, err := http.Get("http://" + cluster.Nodes[follower].MetricsAddr + "/metrics")
+		if err != nil {
+			return false
+		}
+		defer response.Body.Close()
+		metrics, err := io.ReadAll(response.Body)
+		return err == nil && connected.Match(metrics)
+	})
 }
 
 // scenarioWrongCluster configures a holder with the ID of another cluster. It must warn, and acquire nothing.

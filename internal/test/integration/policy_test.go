@@ -122,7 +122,8 @@ func TestHTTPRequiresAuthentication(t *testing.T) {
 	if code, text := (webCall{path: "/openapi.json"}).send(c, anonymous); code != http.StatusOK {
 		t.Errorf("GET /openapi.json = %d, %s, want 200", code, text)
 	}
-	for _, r := range webCalls() {
+	// HTTP clients have their connections authenticated by a ping, although its path does not exist.
+	for _, r := range append(webCalls(), webCall{"ping", "/v1/ping", "{}"}) {
 		if code, text := r.send(c, anonymous); code != http.StatusUnauthorized {
 			t.Errorf("%s = %d, %s, want 401", r.name, code, text)
 		}
