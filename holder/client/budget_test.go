@@ -321,12 +321,12 @@ func TestHealthChecksInOutageCostTokens(t *testing.T) {
 		timeGet(t, c)
 		delayResponses(time.Hour, m.nodes...)
 		ctx, all := inBackground(t)
-		for range 150 {
+		for range 300 {
 			all.Go(func() { _, _ = c.Get(ctx, lease.GetRequest{Key: "k"}) })
 		}
 		time.Sleep(20 * time.Second)
-		requests, _ := m.during(func() { time.Sleep(200 * time.Second) })
-		assert.LessOrEqual(t, requests, 200+reserve)
+		requests, _ := m.during(func() { time.Sleep(500 * time.Second) })
+		assert.LessOrEqual(t, requests, 500+reserve)
 	})
 }
 
