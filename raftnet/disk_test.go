@@ -178,6 +178,30 @@ func TestLeaderReplacesCorruptSnapshot(t *testing.T) {
 	})
 }
 
+// The nodes apply the same entries. Through several snapshots of each, no two may take one at about the same entry.
+func TestNodesTakeSnapshotsAtDifferentTimes(t *testing.T) {
+	withDisks(t, func(cfg *raftnet.Config) {
+		cfg.Tuning.SnapshotBytes = 40 * 512 // about 40 entries
+	}, func(t *testing.T, c diskCluster) {
+		leader := c.leader()
+		takenBy := map[uint64]raft.ServerID{} // by log index
+		for i := range 100 {
+			leader.mustDo(t, acquire(fmt.Sprint(i), "o", time.Hour))
+			time.Sleep(100 * time.Millisecond)
+			for _, m := range c.members {
+				snapshots, err := m.config.Stores.Snapshots.List()
+				require.NoError(t, err)
+				for _, s := range snapshots {
+					takenBy[s.Index] = m.id
+					require.NotContains(t, takenBy, s.Index-1)
+					require.NotContains(t, takenBy, s.Index+1)
+				}
+			}
+		}
+		require.GreaterOrEqual(t, len(takenBy), 6, "distinct snapshots: %v", takenBy)
+	})
+}
+
 func TestMemberChangeAtDeposedLeaderCanBeRetried(t *testing.T) {
 	withDisks(t, nil, func(t *testing.T, c diskCluster) {
 		leader := c.leader()

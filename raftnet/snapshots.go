@@ -77,7 +77,25 @@ func (s *snapshotter) awaitRetry(err error) bool {
 // growthLimit returns by how many bytes the log may grow between two snapshots. It rises with the size of the newest
 // snapshot, so that a large state is not rewritten whenever the log grows a little (D. Ongaro, "Consensus: Bridging
 // Theory and Practice", section 5.1.3).
-func (s *snapshotter) growthLimit() uint64 { return s.scaleToSnapshot(s.cfg.Tuning.SnapshotBytes) }
+func (s *snapshotter) growthLimit() uint64 {
+	limit := s.scaleToSnapshot(s.cfg.Tuning.SnapshotBytes)
+	return uint64(math.Ceil(s.stagger() * float64(limit)))
+}
+
+// stagger returns this node's fraction of the growth limit, by the rank of its ID: 1, 0.79 or 0.63 with three members.
+//
+// All nodes have the same log. With the same limit, they would take their snapshots together, and leave no quorum at
+// full speed. The ratios are irrational, so the nodes do not meet again at a common multiple.
+func (s *snapshotter) stagger() float64 {
+	members := s.Members()
+	rank := 0
+	for _, m := range members {
+		if m.ID < s.cfg.ID {
+			rank++
+		}
+	}
+	return math.Exp2(-float64(rank) / float64(max(1, len(members))))
+}
 
 // newestIsMissing reports whether raft relies on a snapshot that the store no longer has, which shows as a size of 0.
 // Marking it as lost makes a new one due.
