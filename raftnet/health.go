@@ -132,13 +132,14 @@ func (m *monitor) Status() failover.Status {
 	_, writing := m.writes.running()
 	mainLoopBusy, _ := m.mainLoop.running()
 	return failover.Status{
-		Term:     m.Term(),
-		State:    m.raft.State(),
-		Leader:   m.Leader(),
-		Members:  m.raft.GetConfiguration().Configuration().Servers,
-		Abstains: m.abstains(),
-		Busy:     writing || mainLoopBusy >= m.cfg.Tuning.MinSilence,
-		Progress: m.progress(),
+		Term:        m.Term(),
+		State:       m.raft.State(),
+		Leader:      m.Leader(),
+		CommitIndex: m.raft.CommitIndex(),
+		Members:     m.raft.GetConfiguration().Configuration().Servers,
+		Abstains:    m.abstains(),
+		Busy:        writing || mainLoopBusy >= m.cfg.Tuning.MinSilence,
+		Progress:    m.progress(),
 	}
 }
 

@@ -22,7 +22,8 @@ type pingPort struct {
 	accepted  chan net.Conn
 	closed    chan struct{}
 	closing   sync.Once
-	receiving atomic.Bool // a test sets it to pretend that a large raft request is arriving
+	receiving atomic.Bool  // a test sets it to pretend that a large raft request is arriving
+	delay     atomic.Int64 // of each response to a ping
 }
 
 func (n *network) listen(id raft.ServerID) *pingPort {
@@ -85,6 +86,7 @@ func (c *pingConn) Read(b []byte) (int, error) {
 }
 
 func (c *pingConn) Write(b []byte) (int, error) {
+	time.Sleep(time.Duration(c.port.delay.Load()))
 	c.awaitLink(link{c.port.id, c.caller})
 	return c.Conn.Write(b)
 }

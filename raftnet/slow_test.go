@@ -69,6 +69,21 @@ func TestUniformSlownessCausesNoElection(t *testing.T) {
 	}
 }
 
+// The leader takes a second to respond to each ping. It stays for as long as it commits, and no longer.
+func TestCommittingLeaderIsNotDeposedForLatePings(t *testing.T) {
+	withIdleCluster(t, 3, func(_ *testing.T, c *cluster, l *member, _ []*member) {
+		term := l.Term()
+		pings := l.config.Peers.(*pingPort)
+		pings.delay.Store(int64(time.Second))
+		c.write(10 * time.Second)
+		c.assertStillLeader(l, term)
+		c.isolate(l)
+		c.awaitFailover(l, afterSilence)
+		pings.delay.Store(0)
+		time.Sleep(time.Second)
+	})
+}
+
 // Only the leader's disk is slow. Within 10 s, writes must be fast again, after exactly one change of the leader.
 func TestSlowLeaderTransfersLeadershipOnce(t *testing.T) {
 	for _, delay := range []time.Duration{20 * time.Millisecond, time.Second, 3 * time.Second} {

@@ -34,6 +34,8 @@ type Status struct {
 	Term  uint64
 	// Leader is the ID of the leader that raft knows, or "".
 	Leader string
+	// CommitIndex is the index of the last entry that this node knows to be committed.
+	CommitIndex uint64
 	// Members is the latest configuration, committed or not.
 	Members []raft.Server
 	// Abstains means that the node must not campaign.

@@ -10,7 +10,7 @@
 // waits neither for raft's main loop nor for the disk. A node is "leaderless" if it knows no leader, or
 // if its leader rejects connections, has stepped down, or is silent or stalled for longer than a threshold.
 // A leader is "silent" while it does not respond to a ping. It is "stalled" while it responds, but reports
-// that its work makes no progress.
+// that its work makes no progress. Both count only from the last commit that the follower has seen.
 //
 // # Starting an election
 //

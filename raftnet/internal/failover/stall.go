@@ -57,7 +57,8 @@ func (d *Detector) measureStallLocked(s Status, leader *link) (began time.Time, 
 	// While this node was stuck itself, the leader may have been waiting for it, so that time does not count. If the
 	// leader reports a stall of 3 s, but this node was stuck until 1 s before the report, the stall counts as 1 s.
 	sinceSelfStalled := reportedAt.Sub(d.verdict.selfStalledAt)
-	stalled := min(leader.report.Stalled, sinceSelfStalled)
+	sinceCommit := reportedAt.Sub(d.verdict.committedAt) // negative if a commit has ended the reported stall
+	stalled := min(leader.report.Stalled, sinceSelfStalled, sinceCommit)
 	began = reportedAt.Add(-stalled)
 
 	// There are two thresholds, and it is enough to reach one. The general threshold is minStall, plus allowances for

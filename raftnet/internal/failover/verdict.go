@@ -41,6 +41,9 @@ type verdict struct {
 	selfStalledAt time.Time
 	// workingSince is the start of the current period in which the leader has been neither suspected nor stalled.
 	workingSince time.Time
+	// commitIndex is this node's, and committedAt is when it last advanced under this leader.
+	commitIndex uint64
+	committedAt time.Time
 
 	reason       suspicion
 	leaderlessAt time.Time // when this node became leaderless; meaningful only while it is
@@ -74,6 +77,9 @@ func (d *Detector) updateVerdictLocked(s Status) {
 	if s.Leader == "" {
 		d.extendElectionIfBusyLocked(s, now)
 	}
+	if s.CommitIndex > d.verdict.commitIndex {
+		d.creditCommitLocked(s, now)
+	}
 
 	// When the leader stalls, the detector times a test write to this node's disk, a "probe", for comparison. A stall
 	// during that write does not count as a stall of this node.
@@ -91,13 +97,30 @@ func (d *Detector) updateVerdictLocked(s Status) {
 
 // resetVerdictLocked starts the verdict on a new term or a new leader.
 func (d *Detector) resetVerdictLocked(s Status, now time.Time) {
-	d.verdict = verdict{term: s.Term, leader: s.Leader, since: now, selfStalledAt: now, workingSince: now}
+	d.verdict = verdict{
+		term:          s.Term,
+		leader:        s.Leader,
+		since:         now,
+		selfStalledAt: now,
+		workingSince:  now,
+		commitIndex:   s.CommitIndex,
+	}
 	d.candidacy.quorumLost() // a quorum that was ready to vote for this node may not be any more
 
 	// The leader has just made contact, so earlier failures to reach it no longer count.
 	if l := d.links[s.Leader]; l != nil {
 		l.failures = 0
 		l.responseDueAt = time.Time{} // no ping is overdue
+	}
+}
+
+// creditCommitLocked notes that the leader has committed more entries. So it is neither silent nor stalled, whatever
+// its pings say, and both count from now.
+func (d *Detector) creditCommitLocked(s Status, now time.Time) {
+	d.verdict.commitIndex = s.CommitIndex
+	d.verdict.committedAt = now
+	if l := d.links[s.Leader]; l != nil && l.silence() > 0 {
+		l.responseDueAt = now
 	}
 }
 
