@@ -47,6 +47,8 @@ type Deps struct {
 	// It restricts the node to loopback addresses. No flag or environment variable of a production
 	// node enables it.
 	TestClock bool
+	// Yield is that of [raftnet.Config].
+	Yield func()
 	// OpenStores opens the log, the vote and the snapshots.
 	OpenStores func(storage.Config) (*storage.Stores, error)
 	// FreeSpace returns the free bytes on the disk of dir. If nil, the operating system is queried.

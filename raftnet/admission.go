@@ -13,8 +13,7 @@ import (
 // more than it can renew would let leases expire at random. [Node.Propose] and [Node.Wait] therefore pass each
 // acquire to admit first.
 //
-// The measure of overload is the "saturation": the load of renewals as a multiple of its limit. The cluster is
-// saturated from 1 on.
+// The measure of overload is the "saturation": see saturation.go. The cluster is saturated from 1 on.
 
 const (
 	// A takeover is an acquire within takeoverTime after the end of the key's previous lease. It only replaces
@@ -23,15 +22,13 @@ const (
 	// At a saturation of shedSaturation or more, takeovers are rejected too. The cluster then has more leases than it
 	// can renew, and must lose some.
 	shedSaturation = 3
-	// The retries of rejected callers are scheduled retrySpacing apart, within these limits.
-	retrySpacing                 = 500 * time.Microsecond
+	// The limits of a rejected caller's delay.
 	minRetryAfter, maxRetryAfter = time.Second, 30 * time.Second
 )
 
 // admission rejects new leases while renewals saturate the cluster. It is safe for concurrent use.
 type admission struct {
 	*replica
-	load    *renewalLoad
 	waits   *waitQueues
 	retries retrySchedule
 }
@@ -68,7 +65,7 @@ func (a *admission) admit(ctx context.Context, key string) error {
 
 	a.cfg.Metrics.rejected.Inc()
 	leasesHeld := a.cfg.FSM.EventLog().Held()
-	retryAfter := a.retries.next()
+	retryAfter := a.retries.next(a.load.retrySpacing())
 	return &lease.ExhaustedError{
 		Resource:   "leases while the cluster is saturated",
 		Limit:      uint64(leasesHeld),
@@ -83,14 +80,14 @@ type retrySchedule struct {
 	last time.Time // the time of the latest retry that was scheduled
 }
 
-// next returns the delay for one more caller. For example, if 20,000 callers are rejected at once, the first
-// 2,000 get the minimum of 1 s, and the last gets 20,000 × 500 µs = 10 s.
-func (s *retrySchedule) next() time.Duration {
+// next returns the delay for one more caller, who retries spacing after the previous one. For example, if 5,000 callers
+// are rejected at once with a spacing of 2 ms, the first 500 get the minimum of 1 s, and the last gets 10 s.
+func (s *retrySchedule) next(spacing time.Duration) time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
 	untilLastRetry := max(s.last.Sub(now), 0)
-	delay := min(untilLastRetry+retrySpacing, maxRetryAfter)
+	delay := min(untilLastRetry+spacing, maxRetryAfter)
 	s.last = now.Add(delay)
 	return max(delay, minRetryAfter).Round(time.Millisecond)
 }

@@ -12,70 +12,60 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// An overloaded leader rejects new leases, so that it can still renew the existing ones. These tests feed made-up log
-// entries to a renewalLoad, which estimates the overload as a "saturation". From 1 on, new leases would be rejected.
-//
-// An entry adds load if renewals fill it, or if its renewals are late. The load is charged to a "flow", which is a
-// client. If one flow causes most of it, saturationFor returns a lower value for the other flows.
-//
-// An "item" is a mutation, and a "lane" is a flow's queue for renewals or for other (normal) items.
-// callOf(lane, items, size) returns a request in that lane, with that many items of size bytes.
-
-// loadOf returns the load after 10 s of full entries, each with one item of each lane.
-func loadOf(lanes ...laneName) *renewalLoad {
-	l := newRenewalLoad(DefaultLimits())
-	for range 200 {
-		recordEntry(l, 1, lanes...)
-	}
-	return l
-}
-
-// recordEntry records an entry that took 50 ms, with one item of each lane. fill is how full the entry was,
-// from 0 to 1.
-func recordEntry(l *renewalLoad, fill float64, lanes ...laneName) {
-	var items []*item
-	for _, name := range lanes {
-		c := callOf(name, 1, 1)
-		c.arrived = time.Now()
-		if name.priority == priorityRenewal {
-			c.ttl = time.Second
-			c.items[0].load = loadRecurring
+// steadyLoad returns the average after 20 s in which the demands arrive before each probe, and each probe is delayed.
+func steadyLoad(delay time.Duration, demands ...demand) *loadAverage {
+	var a loadAverage
+	for elapsed := time.Duration(0); elapsed < 20*time.Second; elapsed += probeSleep + delay {
+		for _, d := range demands {
+			a.addDemand(d)
 		}
-		items = append(items, &c.items[0])
+		a.advance(a.updated.Add(probeSleep + delay))
+		a.addProbe(delay)
 	}
-	time.Sleep(50 * time.Millisecond)
-	l.record(items, fill, 50*time.Millisecond)
+	return &a
 }
 
-func TestAdmissionAttributesLoadToFlows(t *testing.T) {
+func TestLoadIsTheTimeForWhichRenewalsMakeTheLeaderLate(t *testing.T) {
+	renewals := demand{flow: "holder", requests: 10, recurring: 10}
+	require.Zero(t, steadyLoad(0, renewals).load, "on time")
+	require.InDelta(t, 0.5, steadyLoad(probeSleep, renewals).load, 0.01, "late half of the time")
+	require.InDelta(t, 0.005, steadyLoad(probeSleep, renewals, demand{flow: "flood", requests: 990}).load, 0.001,
+		"late because of acquires")
+}
+
+func TestLoadOfOneHeavyFlowSparesTheOthers(t *testing.T) {
+	limit := DefaultLimits().RenewalLoad
+	var fleet []demand
+	for i := range 20 {
+		fleet = append(fleet, demand{flow: fmt.Sprint(i), requests: 1, recurring: 1})
+	}
+	require.Greater(t, steadyLoad(probeSleep, fleet...).loadFor("newcomer"), limit, "among equal flows")
+
+	flooded := steadyLoad(time.Second, append(fleet, demand{flow: "flood", requests: 1000, recurring: 1000})...)
+	require.Greater(t, flooded.loadFor("flood"), limit, "the flood")
+	require.Less(t, flooded.loadFor("newcomer"), limit, "beside a flood")
+}
+
+// A pause of the process delays a probe, and makes the renewals in progress overdue.
+func TestLoadIgnoresOnePause(t *testing.T) {
+	a := steadyLoad(0, demand{requests: 1, recurring: 1})
+	const pause = time.Minute
+	a.advance(a.updated.Add(pause))
+	a.addProbe(pause)
+	a.addOverdue(pause)
+	a.addOverdue(pause)
+	require.Less(t, a.load, DefaultLimits().RenewalLoad)
+}
+
+// The leader is late and saturated at either rate. Rejected callers may only add a small part to that rate.
+func TestRetrySpacingFollowsTheMeasuredCapacity(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		// One flow fills the entries with renewals. Only that flow is rejected.
-		flood := renewalLane("flood")
-		if l := loadOf(flood); l.saturationFor("flood") < 1 || l.saturationFor("other") >= 1 {
-			t.Errorf("saturation = %.2f for the flood, %.2f for others; want >= 1 and < 1",
-				l.saturationFor("flood"), l.saturationFor("other"))
-		}
-
-		// Acquires take up most of each entry, but delay no renewal. That is no overload.
-		if s := loadOf(flood, normalLane("acquires")).saturation(); s >= 1 {
-			t.Errorf("saturation with entries filled by acquires = %.2f, want < 1", s)
-		}
-
-		// Twenty flows fill the entries together. Even a flow without any load is rejected.
-		var fleet []laneName
-		for i := range 20 {
-			fleet = append(fleet, renewalLane(fmt.Sprint(i)))
-		}
-		l := loadOf(fleet...)
-		if s := l.saturationFor("newcomer"); s < 1 {
-			t.Errorf("saturation for a new flow among many = %.2f, want >= 1", s)
-		}
-
-		// The load fades, and idle flows are forgotten.
-		time.Sleep(time.Minute)
-		if s := l.saturation(); s > 0.1 || len(l.recurring.flows) > 0 {
-			t.Errorf("saturation after an idle minute = %.2f with %d flows, want <= 0.1 and no flows",
-				s, len(l.recurring.flows))
+		for _, perSecond := range []float64{100, 10_000} {
+			m := newLoadMeter(DefaultLimits())
+			m.average = loadAverage{updated: time.Now(), load: m.limit, requests: perSecond * loadWindow.Seconds()}
+			require.InEpsilon(t, perSecond/retryShare, 1/m.retrySpacing().Seconds(), 0.01)
+			m.average.load *= 2
+			require.InEpsilon(t, perSecond/retryShare/2, 1/m.retrySpacing().Seconds(), 0.01)
 		}
 	})
 }
@@ -92,7 +82,7 @@ func TestRetryDelaysGrowWithTheRejectedCallers(t *testing.T) {
 		} {
 			var got time.Duration
 			for range callers {
-				got = s.next()
+				got = s.next(500 * time.Microsecond)
 			}
 			if got != want {
 				t.Errorf("the last of %d callers waits %v, want %v", callers, got, want)
@@ -121,70 +111,6 @@ func TestAbandonedRenewalsDoNotPileUpInAStall(t *testing.T) {
 	}
 }
 
-// The flow "flood" saturates the leader and stops. The saturation follows the recent peak of the load, so it stays high
-// for a while. The flow "other" is now the heaviest, but must be rejected only when it fills the entries itself.
-func TestFlowDoesNotInheritPeakOfAnother(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		l := loadOf(renewalLane("flood"))
-		other := renewalLane("other")
-		for range 200 {
-			recordEntry(l, 0.2, other)
-			if s := l.saturationFor("other"); s >= 1 {
-				t.Fatalf("saturation for a light flow after a flood = %.2f, want < 1", s)
-			}
-		}
-		for range 100 {
-			recordEntry(l, 1, other)
-		}
-		if s := l.saturationFor("other"); s < 1 {
-			t.Errorf("saturation for the next flood = %.2f, want >= 1", s)
-		}
-	})
-}
-
-// Each entry has two acquires of the flow "surge", and a renewal of the flow "owner" that has waited for a second. The
-// acquires must be blamed for that delay, so only "surge" is rejected.
-func TestAcquiresThatDelayRenewalsCloseAdmission(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		l := newRenewalLoad(DefaultLimits())
-		for range 100 {
-			renewal := callOf(renewalLane("owner"), 1, 1)
-			acquire := callOf(normalLane("surge"), 2, 1)
-			renewal.arrived = time.Now().Add(-time.Second)
-			renewal.ttl = 10 * time.Second
-			renewal.items[0].load = loadRecurring
-			acquire.items[0].load = loadAcquire
-			acquire.items[1].load = loadAcquire
-			time.Sleep(50 * time.Millisecond)
-			const fill, commit = 1, 50 * time.Millisecond
-			l.record([]*item{&renewal.items[0], &acquire.items[0], &acquire.items[1]}, fill, commit)
-		}
-		if surge, owner := l.saturationFor("surge"), l.saturationFor("owner"); surge < 1 || owner >= 1 {
-			t.Errorf("saturation = %.2f for the surge, %.2f for the owner; want >= 1 and < 1", surge, owner)
-		}
-	})
-}
-
-// One renewal that is 3 s late may be a hiccup. A second in a row saturates the leader.
-func TestOneLateEntryDoesNotCloseAdmission(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		l := newRenewalLoad(DefaultLimits())
-		for i, want := range []bool{false, true} {
-			renewal := callOf(renewalLane("owner"), 1, 1)
-			renewal.arrived = time.Now()
-			renewal.ttl = 10 * time.Second
-			renewal.items[0].load = loadRecurring
-			time.Sleep(3 * time.Second) // the process is paused
-			const fill, commit = 0, time.Millisecond
-			l.record([]*item{&renewal.items[0]}, fill, commit)
-			time.Sleep(loadInterval)
-			if s := l.saturation(); (s >= 1) != want {
-				t.Errorf("saturation after %d late entries = %.2f, want saturated = %t", i+1, s, want)
-			}
-		}
-	})
-}
-
 // With 1,000 acquires queued, an idle leader puts all of them into the next entry. At a saturation of only 0.5, it
 // takes no more than the minimum.
 func TestAcquiresSlowDownBeforeSaturation(t *testing.T) {
@@ -198,44 +124,18 @@ func TestAcquiresSlowDownBeforeSaturation(t *testing.T) {
 	}
 }
 
-// The entries are full of renewals that attach their leases to sessions. Such a renewal is never repeated, so it adds
-// no load unless it is late.
-func TestPunctualAttachmentsAreNotLoad(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		l := newRenewalLoad(DefaultLimits())
-		for range 200 {
-			c := callOf(laneName{priority: priorityRenewal}, 1, 1)
-			c.arrived = time.Now()
-			c.ttl = time.Second
-			c.items[0].load = loadAttachment
-			time.Sleep(50 * time.Millisecond)
-			const fill, commit = 1, 50 * time.Millisecond
-			l.record([]*item{&c.items[0]}, fill, commit)
-		}
-		require.Zero(t, l.saturation())
-	})
-}
-
-// A renewal is recurring load only if it will be repeated: not if it has attached its lease to a session, and not if
-// its lease or session is lost.
-func TestLoadKindFollowsTheOutcome(t *testing.T) {
-	renew := lease.Mutation{Op: lease.OpRenew, Session: 1}
-	session := lease.Mutation{Op: lease.OpRenewSession, Session: 1}
-	attached := lease.Outcome{Result: lease.Result{Record: lease.Record{Session: 1}}}
+func TestWeighCountsWhatWillRecur(t *testing.T) {
 	for name, tc := range map[string]struct {
-		mutation lease.Mutation
-		outcome  lease.Outcome
-		want     loadKind
+		mutation            lease.Mutation
+		requests, recurring int
 	}{
-		"acquire":      {lease.Mutation{Op: lease.OpAcquire}, lease.Outcome{}, loadAcquire},
-		"eviction":     {lease.Mutation{Op: lease.OpEvict}, lease.Outcome{}, loadNone},
-		"standalone":   {lease.Mutation{Op: lease.OpRenew}, lease.Outcome{}, loadRecurring},
-		"attached":     {renew, attached, loadAttachment},
-		"not attached": {renew, lease.Outcome{}, loadRecurring},
-		"lost lease":   {renew, lease.Outcome{Err: &lease.LostError{}}, loadNone},
-		"lost session": {session, lease.Outcome{Err: &lease.SessionLostError{}}, loadNone},
-		"session":      {session, lease.Outcome{Session: &lease.SessionResult{Detachments: 1}}, loadRecurring},
+		"acquire":            {lease.Mutation{Op: lease.OpAcquire}, 1, 0},
+		"standalone renewal": {lease.Mutation{Op: lease.OpRenew}, 1, 1},
+		"attachment":         {lease.Mutation{Op: lease.OpRenew, Session: 1}, 1, 0},
+		"session renewal":    {lease.Mutation{Op: lease.OpRenewSession, Session: 1}, 1, 1},
+		"new session":        {lease.Mutation{Op: lease.OpOpenSession}, openWeight, openWeight},
 	} {
-		require.Equal(t, tc.want, loadKindOf(&tc.mutation, tc.outcome), name)
+		requests, recurring := weigh([]lease.Mutation{tc.mutation})
+		require.Equal(t, []int{tc.requests, tc.recurring}, []int{requests, recurring}, name)
 	}
 }

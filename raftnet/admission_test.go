@@ -12,14 +12,12 @@ import (
 
 	"github.com/leasenode/leasenode/internal/base/flow"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/raftnet"
 )
 
 // An overloaded leader rejects new leases, so that it can still renew the existing ones. Its "saturation" is the load
 // from renewals as a multiple of the limit, and from 1 on, admission is closed.
 //
-// Work takes no time on the fake clock of these tests. So most of them saturate the leader, l, with renewals that are
-// late: they sleep between their arrival and their proposal, as they would wait in an overloaded node.
+// Work takes no time on the fake clock of these tests. So they make the leader, l, short of CPU with l.cpuDelay.
 
 func (m *member) saturation(t *testing.T) float64 {
 	t.Helper()
@@ -27,10 +25,7 @@ func (m *member) saturation(t *testing.T) float64 {
 }
 
 // renewals is a load of one batch every 100 ms, which renews the lease of the owner "o" on the key "r".
-type renewals struct {
-	size  int           // renewals per batch
-	delay time.Duration // between the arrival of a batch and its proposal
-}
+type renewals struct{ size int }
 
 func never() bool { return false }
 
@@ -44,11 +39,7 @@ func (r renewals) sendUntil(l *member, done func() bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), 8*time.Second)
 	defer cancel()
 	for ; ctx.Err() == nil && !done(); time.Sleep(100 * time.Millisecond) {
-		all.Go(func() {
-			ctx := flow.WithArrival(ctx)
-			time.Sleep(r.delay)
-			_, _ = l.Propose(ctx, batch)
-		})
+		all.Go(func() { _, _ = l.Propose(ctx, batch) })
 	}
 }
 
@@ -75,8 +66,8 @@ func TestSaturatedLeaderRejectsOnlyNewLeases(t *testing.T) {
 		l.mustDo(t, acquire("old", "o", time.Second))
 		time.Sleep(11 * time.Second)
 		l.mustDo(t, acquire("recent", "o", time.Second))
-		late := renewals{size: 1, delay: 100 * time.Millisecond}
-		late.sendUntil(l, never)
+		l.cpuDelay.Store(int64(30 * time.Millisecond))
+		renewals{size: 10}.sendUntil(l, never)
 
 		// Mild overload. Three acquires are rejected, and never enter the log.
 		entries := l.entries(t, "applied")
@@ -103,17 +94,18 @@ func TestSaturatedLeaderRejectsOnlyNewLeases(t *testing.T) {
 		}
 
 		// Severe overload. A takeover is now rejected too, but a release still hands k to its waiter.
-		late.delay *= 3
-		late.sendUntil(l, never)
+		l.cpuDelay.Store(int64(200 * time.Millisecond))
+		renewals{size: 10}.sendUntil(l, never)
 		l.wantRejected(t, "recent")
 		waiter := l.poll("waiter", time.Second, noPriorWait)
 		l.mustDo(t, release("first", 1))
 		waiter.granted(t, "waiter", 2)
 
-		// The load has ended. Admission stays closed through a brief lull, and reopens only much later.
+		// The load has ended. Admission stays closed through a brief lull, and then reopens.
+		l.cpuDelay.Store(0)
 		time.Sleep(2 * time.Second)
 		l.wantRejected(t, "new")
-		time.Sleep(25 * time.Second)
+		time.Sleep(6 * time.Second)
 		l.mustDo(t, acquire("new", "o", time.Hour))
 	})
 }
@@ -149,27 +141,23 @@ func TestSlownessSaturatesOnlyUnderLoad(t *testing.T) {
 	}
 }
 
-// Opening a session counts as load in advance, so many new sessions close admission although none has been renewed.
-func TestSessionSurgeClosesAdmissionBeforeItsRenewals(t *testing.T) {
-	withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
-		open := lease.OpenSessionRequest{Owner: "holder", TTL: sessionTTL}.Mutation()
-		var all sync.WaitGroup
-		for range 3 * raftnet.DefaultLimits().SessionRate / 2 {
-			all.Go(func() { _, _ = l.do(open) })
-		}
-		all.Wait()
-		time.Sleep(time.Second)
-		l.wantRejected(t, "new")
-	})
-}
-
-// The late renewals all fail, because "r" has another owner. They say nothing about future load, and must not count.
-func TestRenewalsOfLostLeasesDoNotCloseAdmission(t *testing.T) {
-	withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
-		l.mustDo(t, acquire("r", "successor", time.Hour))
-		renewals{size: 1, delay: 300 * time.Millisecond}.sendUntil(l, never)
-		l.mustDo(t, acquire("new", "o", time.Hour))
-	})
+// The leader is equally late in both cases. New sessions announce renewals, so they close admission although none has
+// been renewed. Acquires alone do not.
+func TestLateLeaderRejectsOnlyIfItsLoadRecurs(t *testing.T) {
+	for _, m := range []lease.Mutation{
+		lease.OpenSessionRequest{Owner: "holder", TTL: sessionTTL}.Mutation(),
+		acquire("k", "holder", sessionTTL),
+	} {
+		withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
+			l.cpuDelay.Store(int64(50 * time.Millisecond))
+			for range 100 {
+				_, _ = l.do(m)
+				time.Sleep(20 * time.Millisecond)
+			}
+			_, err := l.do(acquire("new", "o", time.Hour))
+			require.Equal(t, m.Op == lease.OpOpenSession, lease.RetryAfter(err) > 0, "after %v: %v", m.Op, err)
+		})
+	}
 }
 
 // proposeLate proposes mutations five times, each a second after they arrived.
@@ -183,35 +171,4 @@ func (m *member) proposeLate(t *testing.T, mutations ...lease.Mutation) {
 		_, err := m.Propose(ctx, mutations)
 		require.NoError(t, err)
 	}
-}
-
-// Late renewals that ask to attach a lease to a session close admission. If the lease is attached, it needs no more
-// renewals, so admission reopens within 3 s. If the session has another owner, the lease is not attached. Its renewals
-// will then recur, so admission must stay closed.
-func TestAdmissionStaysClosedOnlyIfRenewalsFailToAttach(t *testing.T) {
-	for sessionOwner, staysClosed := range map[string]bool{"holder": false, "other": true} {
-		withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
-			open := lease.OpenSessionRequest{Owner: sessionOwner, TTL: time.Minute}.Mutation()
-			opened, err := l.Propose(t.Context(), []lease.Mutation{open})
-			require.NoError(t, err)
-			l.mustDo(t, acquire("k", "holder", sessionTTL))
-			l.proposeLate(t, attach(opened[0].Session.Session.ID))
-			l.wantRejected(t, "new")
-			time.Sleep(3 * time.Second)
-			require.Equal(t, staysClosed, l.saturation(t) >= 1, "saturated with a session of %q", sessionOwner)
-		})
-	}
-}
-
-// Each late batch has 99 renewals of a lost lease, and one valid renewal. Only the valid one's share of the batch
-// counts as load, which is too little to close admission.
-func TestAdmissionIgnoresLostLeasesBesideALateRenewal(t *testing.T) {
-	withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
-		l.mustDo(t, acquire("k", "holder", sessionTTL))
-		l.mustDo(t, acquire("lost", "successor", time.Hour))
-		lost := lease.Mutation{Op: lease.OpRenew, Key: "lost", Owner: "holder", Epoch: 1, TTL: sessionTTL}
-		const noSession = 0
-		l.proposeLate(t, append(slices.Repeat([]lease.Mutation{lost}, 99), attach(noSession))...)
-		l.mustDo(t, acquire("new", "o", time.Hour))
-	})
 }

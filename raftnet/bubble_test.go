@@ -206,9 +206,12 @@ type member struct {
 	fsm      *fsm.FSM
 	log      *slowLog
 	abstains *atomic.Bool // keeps it from campaigning, as a full disk would
+	cpuDelay atomic.Int64 // how long it takes to yield
 	registry *prometheus.Registry
 	net      raftnet.Transport // for requests that a test sends in its name
 }
+
+func (m *member) yield() { time.Sleep(time.Duration(m.cpuDelay.Load())) }
 
 type cluster struct {
 	t       *testing.T
@@ -284,6 +287,7 @@ func (c *cluster) openMember(table peer.Table, id string, transport raftnet.Tran
 		Stores:    stores,
 		Abstain:   m.abstains.Load,
 		Clock:     lease.NewSystemClock(),
+		Yield:     m.yield,
 		Tuning:    raftnet.DefaultTuning(),
 		Logger:    hclog.NewNullLogger(),
 		Metrics:   raftnet.NewMetrics(m.registry),

@@ -15,16 +15,14 @@ import (
 // entry, and is finished when that entry is applied or fails. The items of a call can be in different
 // entries.
 type call struct {
-	ctx      context.Context // the caller's; when it is done, items that are still queued are dropped
-	items    []item
-	outcomes []lease.Outcome
-	priority priority
-	term     uint64 // the only term in which the items may be proposed, or anyTerm
-	// sessionCost is how many lease renewals would load the leader as much as this operation on a session does. It is 0
-	// for other calls.
-	sessionCost int
+	ctx       context.Context // the caller's; when it is done, items that are still queued are dropped
+	items     []item
+	outcomes  []lease.Outcome
+	priority  priority
+	term      uint64 // the only term in which the items may be proposed, or anyTerm
+	onSession bool   // it opens, renews or detaches from a session
 	// arrived is when the call reached this node. ttl is the TTL of what it renews, or 0 if it renews nothing.
-	// From the two, [renewalLoad] judges whether a renewal is late.
+	// From the two, [loadMeter] judges whether a renewal is overdue.
 	arrived time.Time
 	ttl     time.Duration
 	// lingerUntil is until when the items may wait for others to share their log entry, which saves disk writes. The
@@ -47,7 +45,6 @@ type item struct {
 	state    atomic.Int32 // waiting, packed, dropped or finished
 	kind     itemKind
 	outcome  *lease.Outcome // in call.outcomes; set before state is finished
-	load     loadKind       // how the item counts for admission control; set with the outcome
 
 	to string // in a release: the waiting owner who is to get the key, or "" for the first in line
 
@@ -131,7 +128,6 @@ func mutationBodies(items []*item) [][]byte {
 // finish sets the outcome of the item. It is called once, by the goroutine that packed or
 // dropped the item.
 func (it *item) finish(outcome lease.Outcome) {
-	it.load = loadKindOf(it.mutation, outcome)
 	if it.kind == itemWaiterAcquire {
 		it.poll.queues.setOutcome(it, outcome)
 		return

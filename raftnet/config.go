@@ -2,7 +2,6 @@ package raftnet
 
 import (
 	"context"
-	"runtime"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -49,6 +48,9 @@ type Config struct {
 	// must then be closed, and can be restarted. It must not block.
 	OnFailure func(error)
 	Clock     lease.Clock
+	// Yield lets all other runnable goroutines go first; nil for runtime.Gosched. A simulation sleeps in it, to make the
+	// node short of CPU.
+	Yield func()
 	// TestClock freezes the cluster clock while this node is the leader, so that only
 	// [Node.AdvanceClock] moves it. It is for testing applications. Holders measure real time, so
 	// it is unsafe in production. Raft's timers, waits and metrics still use Clock and real time.
@@ -147,12 +149,9 @@ type Limits struct {
 	BatchBytes int
 	// QueueBytes limits the mutations that wait to be proposed.
 	QueueBytes int
-	// RenewalLoad is the share of the leader's capacity that renewals may use before it rejects new
-	// leases. The rest is headroom for snapshots and failovers.
+	// RenewalLoad is the fraction of the time for which renewals may make the leader late before it rejects new
+	// leases.
 	RenewalLoad float64
-	// SessionRate is the number of session renewals per second at which the leader rejects new leases, even if
-	// it has no other load.
-	SessionRate int
 	// PromotionLag is how many entries a learner may lag behind the leader when it is promoted.
 	PromotionLag uint64
 	// MaintenanceInterval is the shortest interval at which a node checks its state file.
@@ -175,13 +174,12 @@ func DefaultLimits() Limits {
 		LogRatio:            1,
 		BatchBytes:          fsm.MaxEntryBytes,
 		QueueBytes:          64 << 20,
-		RenewalLoad:         0.55,
+		RenewalLoad:         0.15,
 		PromotionLag:        1000,
 		MaintenanceInterval: time.Minute,
 		RetireInterval:      5 * time.Second,
 		RetireKeys:          4096,
 		RetireExamined:      32768,
-		SessionRate:         sessionRatePerCPU * min(runtime.GOMAXPROCS(0), maxSessionCPUs),
 	}
 }
 

@@ -65,12 +65,8 @@ func (c entryCost) normalLimit(saturation float64) int {
 	return max(least, int(maxEntryItems*headroom))
 }
 
-// fill returns the share of its capacity that the entry used.
-func (c entryCost) fill() float64 { return float64(c.items) / float64(c.capacity()) }
-
-// adaptEntries sets the proposal queue's limits, after an entry with that many items was applied. It returns
-// the cost of that entry.
-func (p *proposer) adaptEntries(items int) entryCost {
+// adaptEntries sets the proposal queue's limits, after an entry with that many items was applied.
+func (p *proposer) adaptEntries(items int) {
 	cost := entryCost{items: items}
 	cost.apply, _ = p.timings.applies.last()
 	cost.write, _ = p.timings.writes.last()
@@ -79,5 +75,4 @@ func (p *proposer) adaptEntries(items int) entryCost {
 	defer p.queue.mu.Unlock()
 	p.queue.maxItems = cost.itemLimit()
 	p.queue.maxNormal = normal
-	return cost
 }

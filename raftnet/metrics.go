@@ -166,12 +166,12 @@ func addLeaderGauges(n *Node, gauge gaugeAdder) {
 			return 0
 		})
 	gauge("leasenode_saturation_ratio",
-		"Load of renewals relative to the level at which acquires of new leases are rejected; 0 on followers.",
+		"How late renewals make the leader, relative to the level at which it rejects new leases; 0 on followers.",
 		func() float64 {
 			if !n.IsLeader() {
 				return 0
 			}
-			return n.admission.load.saturation()
+			return n.load.saturation()
 		})
 	gauge("leasenode_term", "Current raft term.", func() float64 { return float64(n.Term()) })
 	gauge("leasenode_proposal_queue_bytes",

@@ -3,6 +3,7 @@ package raftnet
 import (
 	"context"
 	"fmt"
+	"runtime"
 	"sync"
 	"time"
 
@@ -45,6 +46,7 @@ func Open(cfg Config) (*Node, error) {
 	n.wg.Go(n.proposer.run)
 	n.wg.Go(n.waits.run)
 	n.wg.Go(n.tickLoop)
+	n.wg.Go(func() { n.load.probeLoop(n.ctx, n.cfg.Yield) })
 	n.wg.Go((&snapshotter{n.replica, n.monitor.detector.Peers}).run)
 	n.wg.Go(n.retirer.run)
 	n.wg.Go((&maintainer{n.replica}).run)
@@ -62,21 +64,28 @@ func Open(cfg Config) (*Node, error) {
 
 // newNode connects the components, and starts none of them.
 func newNode(cfg Config) *Node {
-	r := &replica{cfg: cfg, started: make(chan struct{}), reopenTerm: make(chan struct{}, 1)}
+	r := &replica{
+		cfg:        cfg,
+		load:       newLoadMeter(cfg.Tuning.Limits),
+		started:    make(chan struct{}),
+		reopenTerm: make(chan struct{}, 1),
+	}
+	if cfg.Yield == nil {
+		r.cfg.Yield = runtime.Gosched
+	}
 	// The components get a clock that omits pauses of the process. Only the wait queues use the original.
 	r.cfg.Clock = newRunningClock(cfg.Clock, cfg.Tuning.Tick)
 	n := &Node{replica: r, monitor: newMonitor(r)}
 	r.ctx, n.stop = context.WithCancel(context.Background())
 
 	queue := newProposalQueue(cfg.Tuning.QueueBytes)
-	load := newRenewalLoad(cfg.Tuning.Limits)
 	n.waits = newWaitQueues(r.ctx, queue, cfg.Metrics)
 	n.waits.now = cfg.Clock.Monotonic
 	n.waits.clusterNow = r.Reading
 	n.waits.readKey = cfg.FSM.Get
 
-	n.admission = &admission{replica: r, load: load, waits: n.waits}
-	n.proposer = newProposer(r, queue, n.waits, load, &n.monitor.timings)
+	n.admission = &admission{replica: r, waits: n.waits}
+	n.proposer = newProposer(r, queue, n.waits, &n.monitor.timings)
 	n.reads = &readIndex{replica: r, wake: make(chan struct{}, 1)}
 
 	// This semaphore keeps membership changes and the transfers of a slow leader from overlapping.

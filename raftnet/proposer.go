@@ -26,8 +26,7 @@ type proposer struct {
 	*replica
 	queue   *proposalQueue
 	waits   *waitQueues
-	load    *renewalLoad // receives the cost of each entry, for admission control
-	timings *timings     // stopwatches for log writes, applies and commits
+	timings *timings // stopwatches for log writes, applies and commits
 
 	// inFlight counts the entries in flight. entryProgressed is signaled when one of them has been written to this
 	// node's log, or has its result.
@@ -47,12 +46,11 @@ type proposer struct {
 	proposedAt      time.Time        // when the latest entry was passed to raft
 }
 
-func newProposer(r *replica, queue *proposalQueue, waits *waitQueues, load *renewalLoad, t *timings) *proposer {
+func newProposer(r *replica, queue *proposalQueue, waits *waitQueues, t *timings) *proposer {
 	return &proposer{
 		replica:         r,
 		queue:           queue,
 		waits:           waits,
-		load:            load,
 		timings:         t,
 		batcher:         batcher{queue: queue, waits: waits, maxBytes: r.cfg.Tuning.BatchBytes},
 		entryProgressed: make(chan struct{}, 1),

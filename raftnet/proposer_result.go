@@ -89,11 +89,11 @@ func classifyError(err error, future raft.ApplyFuture) error {
 	return fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, err)
 }
 
-// recordCost learns from an applied entry. It adjusts the size limit of the next entries. It also updates the load
-// estimate, by which an overloaded leader rejects new leases.
+// recordCost learns from an applied entry. It adjusts the size limit of the next entries. It also updates the load,
+// by which an overloaded leader rejects new leases.
 func (p *proposer) recordCost(items []*item, commitTime time.Duration) {
 	p.timings.commits.record(commitTime)
-	cost := p.adaptEntries(len(items))
+	p.adaptEntries(len(items))
 	commitLatency := max(commitTime, p.timings.commits.recent().Median())
-	p.load.record(items, cost.fill(), commitLatency)
+	p.load.recordEntry(items, commitLatency)
 }

@@ -62,8 +62,7 @@ func newProposalQueue(maxBytes int) *proposalQueue {
 // A lane may not grow larger than the queue's free space. One client can thus fill only about half of the
 // queue, a second one half of the rest, and so on, which leaves space for others.
 func (q *proposalQueue) add(c *call) error {
-	isSessionCall := c.sessionCost > 0
-	name := laneName{priority: c.priority, flow: flow.Of(c.ctx), session: isSessionCall}
+	name := laneName{priority: c.priority, flow: flow.Of(c.ctx), session: c.onSession}
 	size := 0
 	for i := range c.items {
 		size += len(c.items[i].body)

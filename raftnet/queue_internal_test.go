@@ -178,7 +178,8 @@ func TestEntriesShrinkWhenTheyAreSlowToApply(t *testing.T) {
 		{items: 1000, apply: time.Second}:               minEntryItems,
 		{items: 4000, apply: 200 * ms, write: 100 * ms}: maxEntryItems,
 	} {
-		p := &proposer{timings: &timings{}, load: newRenewalLoad(DefaultLimits()), queue: newProposalQueue(1 << 20)}
+		r := &replica{load: newLoadMeter(DefaultLimits())}
+		p := &proposer{replica: r, timings: &timings{}, queue: newProposalQueue(1 << 20)}
 		p.timings.applies.record(cost.apply)
 		p.timings.writes.record(cost.write)
 		p.adaptEntries(cost.items)
@@ -242,7 +243,7 @@ func TestRenewalsOvertakeTheAcquiresOfWaiters(t *testing.T) {
 func TestSessionRenewalOvertakesItsFlowsBacklog(t *testing.T) {
 	backlog := callOf(laneName{priority: priorityRenewal}, 2*maxEntryItems, 1)
 	session := callOf(laneName{priority: priorityRenewal}, 1, 1)
-	session.sessionCost = 1 // marks a call for a session, which gets a separate lane
+	session.onSession = true // such a call gets a separate lane
 	require.Equal(t, 1, nextEntry(t, backlog, session)[1])
 }
 

@@ -26,6 +26,7 @@ import (
 type replica struct {
 	cfg  Config
 	raft *raftcompat.Node
+	load *loadMeter // measures how late this node's work is, while it leads
 	// started is closed once the field raft is set. raft's goroutines start before that.
 	started chan struct{}
 

@@ -46,6 +46,8 @@ func (n *Node) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease
 	if len(mutations) > 0 {
 		n.classify(c, mutations) // gives renewals their priority
 	}
+	requests, recurring := weigh(mutations)
+	n.load.count(ctx, requests, recurring)
 	return n.proposer.propose(ctx, c)
 }
 
@@ -64,7 +66,10 @@ func (n *Node) ReleaseTo(ctx context.Context, m lease.Mutation, recipient string
 }
 
 // Tick commits an entry with the leader's clock and no mutation.
-func (n *Node) Tick(ctx context.Context) error { return n.proposer.tick(ctx) }
+func (n *Node) Tick(ctx context.Context) error {
+	n.load.count(ctx, 1, 0)
+	return n.proposer.tick(ctx)
+}
 
 // ConfirmLeadership verifies that this node was the leader at some point after the call began: a quorum has responded,
 // in this node's term, to requests sent since then. Every mutation acknowledged before the call is then applied
@@ -72,7 +77,10 @@ func (n *Node) Tick(ctx context.Context) error { return n.proposer.tick(ctx) }
 // leader or ctx is done first.
 //
 // One round of heartbeats serves all calls that are waiting when it starts.
-func (n *Node) ConfirmLeadership(ctx context.Context) error { return n.reads.confirm(ctx) }
+func (n *Node) ConfirmLeadership(ctx context.Context) error {
+	n.load.count(ctx, 1, 0)
+	return n.reads.confirm(ctx)
+}
 
 // ChangeMember applies a membership change on the leader and returns once it is committed. It is
 // idempotent. Errors:

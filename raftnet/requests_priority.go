@@ -13,8 +13,7 @@ import (
 // classify gives c priority if it keeps leases alive, so that other work cannot delay it until the leases expire. Any
 // other call keeps the normal priority.
 //
-// Admission control measures the load of such calls, so classify also sets their TTL, by which a delay is judged, and
-// the fixed cost of an operation on a session, in units of one renewal of a lease.
+// classify also sets the TTL of such a call, by which admission control judges its delay.
 func (n *Node) classify(c *call, mutations []lease.Mutation) {
 	c.arrived = flow.Arrival(c.ctx)
 	others, last := mutations[:len(mutations)-1], mutations[len(mutations)-1]
@@ -24,23 +23,39 @@ func (n *Node) classify(c *call, mutations []lease.Mutation) {
 		c.ttl = last.TTL
 	case last.Op == lease.OpOpenSession && len(others) == 0:
 		c.priority = priorityRenewal
-		c.sessionCost = openCost
+		c.onSession = true
 		c.ttl = last.TTL
 	case allHaveOp(mutations, lease.OpDetach):
 		// The renewal of a session waits for this call: the leader first detaches the keys that the holder is no
 		// longer permitted to use.
 		c.priority = priorityRenewal
-		c.sessionCost = 1
+		c.onSession = true
 	case last.Op == lease.OpRenewSession && allHaveOp(others, lease.OpRelease):
 		// A holder can send releases along with the renewal of its session.
 		s, known := n.cfg.FSM.Session(last.Session)
 		c.priority = priorityRenewal
-		c.sessionCost = 1
+		c.onSession = true
 		c.ttl = s.TTL
 		if known && len(others) == 0 && n.mayLinger(s) {
 			c.lingerUntil = c.arrived.Add(min(s.TTL/sessionLingerShare, maxSessionLinger))
 		}
 	}
+}
+
+// weigh returns how many requests the mutations count as for admission control, and how many of those will recur. A
+// renewal that attaches its lease to a session is the last one of that lease.
+func weigh(mutations []lease.Mutation) (requests, recurring int) {
+	for i := range mutations {
+		switch m := &mutations[i]; {
+		case m.Op == lease.OpOpenSession:
+			recurring += openWeight
+		case m.Op == lease.OpRenewSession, m.Op == lease.OpRenew && m.Session == 0:
+			recurring++
+		default:
+			requests++
+		}
+	}
+	return requests + recurring, recurring
 }
 
 func allHaveOp(mutations []lease.Mutation, op lease.Op) bool {

@@ -1,159 +1,234 @@
 package raftnet
 
 import (
+	"context"
+	"math"
 	"sync"
 	"time"
 
 	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
-// This file tells [admission] when to reject new leases, so that the leader can still renew the existing ones.
+// This file measures how late the leader's own work is. It assumes nothing about the leader's capacity.
 //
-// The "load" is the share of the leader's capacity that renewals use. It is a moving average. Each applied log entry
-// adds more to it the longer it kept the leader busy, and the fuller or later it was; see saturation_entry.go.
+// A leader that is short of CPU is late before it has even read a request, so the request cannot show that. Instead, a
+// "probe" sleeps briefly and then yields, as long as requests arrive. Any extra time that this takes is its "delay".
 //
-// The "saturation" is the recent peak of the load, divided by the limit. New leases are rejected from 1 on:
+// The "load" is the fraction of recent time in which the leader was late because of renewals:
 //
-//	the leader is always busy, with entries that are 30% full   load 0.3
-//	the limit is 0.6                                            saturation 0.5
+//   - A probe's delay counts by the share of the recent requests that will recur. A flood of acquires delays the probe
+//     too, but it slows itself down, and rejecting it would protect nobody.
+//   - The time in which renewals are overdue counts in full, whatever has delayed them. With many cores, the log can be
+//     the bottleneck while the probe is on time.
+//
+// The "saturation" is the load divided by [Limits].RenewalLoad. From 1 on, [admission] rejects new leases.
 
 const (
-	// loadWindow is the time constant of the moving average: in that time, past load fades to 1/e.
-	loadWindow = 2 * time.Second
-	// peakWindow is the time constant with which a peak of recurring load fades. Admission goes by the recent
-	// peak of the average. Otherwise every brief dip would let in more leases, which then stay.
-	peakWindow = 20 * time.Second
-	// loadInterval is the shortest time between two updates of the peaks.
-	loadInterval = 100 * time.Millisecond
+	// probeSleep is how long a probe sleeps. Even on an idle node, Go's timers fire up to timerResolution later.
+	probeSleep      = 10 * time.Millisecond
+	timerResolution = time.Millisecond
+	// loadWindow is the time in which a measurement fades to 1/e. It spans the waves in which holders with the default
+	// TTL renew if they have started together.
+	loadWindow = 4 * time.Second
+	// One delay counts for at most maxHiccup more than all recent ones together, so that a pause of the process is not
+	// taken for overload.
+	maxHiccup = 150 * time.Millisecond
+	// maxDelay limits the peak delay, by which the failure detector extends its thresholds.
+	maxDelay = time.Second
+	// Opening a session counts as openWeight renewals, because it announces them. A surge of new holders is thus
+	// noticed before it begins to renew.
+	openWeight = 4
+	// Rejected callers retry at no more than 1/retryShare of the rate of requests that saturates the leader.
+	retryShare = 8
 )
 
-// The cost of sessions.
-const (
-	// sessionRatePerCPU is the default of [Limits].SessionRate for each core. A session renewal takes about 180 µs of a
-	// 2 GHz core, or twice that with retries, so 1,500 per second use up to 54% of a core.
-	sessionRatePerCPU = 1500
-	// maxSessionCPUs limits the cores that count toward that default, because not all of the work is parallel.
-	maxSessionCPUs = 16
-	// Opening a session counts as openCost renewals: one for the request itself, and one in advance for the renewal
-	// that will attach a lease to the session. A surge of new holders is thus noticed before their renewals arrive.
-	openCost = 2
-)
-
-// renewalLoad tracks the load of each client. A client is called a "flow", and is identified by its authenticated
-// identity or its address. renewalLoad is safe for concurrent use.
-type renewalLoad struct {
-	limit      float64 // [Limits].RenewalLoad
-	perSession float64 // what one session renewal adds to the average
-
-	mu      sync.Mutex
-	applied time.Time // when the latest renewal was applied
-	updated time.Time // when the averages and the peaks were last aged
-
-	// There are two measures of the load, and the higher one counts. They differ in how they treat a lease's first
-	// renewal, which attaches it to a session and is never repeated.
-	current   flowLoads // includes those renewals; its peaks fade quickly
-	recurring flowLoads // omits them; its peaks fade slowly
+// demand is what one call asks of the leader, in mutations or reads.
+type demand struct {
+	flow      string // the client
+	requests  int
+	recurring int // those that repeat for as long as a session or a standalone lease is held
 }
 
-func newRenewalLoad(limits Limits) *renewalLoad {
-	// The average holds about one loadWindow of charges. Session renewals at SessionRate must add up to the limit.
-	sessionsPerWindow := float64(limits.SessionRate) * loadWindow.Seconds()
-	return &renewalLoad{
-		limit:      limits.RenewalLoad,
-		current:    flowLoads{window: loadWindow, flows: map[string]float64{}},
-		recurring:  flowLoads{window: peakWindow, flows: map[string]float64{}},
-		perSession: limits.RenewalLoad / sessionsPerWindow,
-	}
+// loadAverage holds the recent measurements, which all fade with loadWindow. It reads no clock.
+type loadAverage struct {
+	updated   time.Time
+	overdueAt time.Time // when renewals were last overdue
+
+	load  float64
+	delay float64 // the peak of the probes' delays, in nanoseconds
+
+	requests, recurring float64
+	// heaviest is the flow with most of the requests, if there is one. It has about lead requests more than all others
+	// together (Boyer and Moore's majority vote).
+	heaviest string
+	lead     float64
 }
 
-// record adds the load of a log entry that was just applied. items are its mutations, fill is how full it was, from 0
-// to 1, and commit is the commit latency: that of this entry, or the recent median if that is higher.
-func (l *renewalLoad) record(items []*item, fill float64, commit time.Duration) {
-	renewals, totalCost := countRenewals(items)
-	if len(renewals) == 0 {
-		return // if this entry has delayed renewals, that shows as lateness when their entry is applied
-	}
+// decay returns the fraction of a measurement that remains after elapsed.
+func decay(elapsed time.Duration) float64 { return math.Exp(-float64(elapsed) / float64(loadWindow)) }
 
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	now := time.Now()
-	l.updateLocked(now)
-
-	weight := entryWeight(renewals, entryTimes{applied: now, previous: l.applied, commit: commit})
-	l.applied = now
-	entry := entryLoad{
-		renewalWeight: weight / float64(totalCost), // totalCost counts all items, in units of one renewal
-		fill:          fill,
-		perSession:    l.perSession,
-	}
-
-	// Charge each client for its renewals. A group has renewals from one call.
-	maxLateness := l.maxLatenessLocked(weight)
-	var worst worstLateness
-	for group, count := range renewals {
-		lateness := min(maxLateness, group.lateness(now, commit))
-		worst.include(group.kind, lateness)
-		charge := entry.renewalCharge(group, count, lateness)
-		l.addLocked(flow.Of(group.ctx), charge)
-	}
-
-	anyRenewalIsLate := worst.all > 0
-	if anyRenewalIsLate { // the acquires compete with the renewals, so they are charged too
-		l.chargeAcquiresLocked(items, entry.acquireCharge(worst))
-	}
+// advance moves the time forward to now. The other methods apply to that time.
+func (a *loadAverage) advance(now time.Time) {
+	kept := decay(now.Sub(a.updated))
+	a.updated = now
+	a.load *= kept
+	a.delay *= kept
+	a.requests *= kept
+	a.recurring *= kept
+	a.lead *= kept
 }
 
-func (l *renewalLoad) chargeAcquiresLocked(items []*item, each loadCharge) {
-	for _, it := range items {
-		if it.load == loadAcquire {
-			l.addLocked(flow.Of(it.call.ctx), each)
-		}
-	}
-}
-
-func (l *renewalLoad) addLocked(flowName string, charge loadCharge) {
-	l.current.flows[flowName] += charge.current
-	if charge.recurring != 0 {
-		l.recurring.flows[flowName] += charge.recurring
-	}
-}
-
-// maxLatenessLocked returns the highest lateness that counts for an entry of that weight. Under light load, one very
-// late entry points to a hiccup, such as a paused process, rather than to overload.
-func (l *renewalLoad) maxLatenessLocked(weight float64) float64 {
-	isLightLoad := l.peakLocked() < l.limit/2
-	if isLightLoad {
-		return hiccupLateLimit(weight)
-	}
-	return maxLate
-}
-
-func (l *renewalLoad) peakLocked() float64 { return max(l.current.peak, l.recurring.peak) }
-
-// updateLocked lets the averages and the peaks fade for the time since the last update.
-func (l *renewalLoad) updateLocked(now time.Time) {
-	elapsed := now.Sub(l.updated)
-	if elapsed < loadInterval {
+func (a *loadAverage) addDemand(d demand) {
+	a.requests += float64(d.requests)
+	a.recurring += float64(d.recurring)
+	if d.flow == a.heaviest {
+		a.lead += float64(d.requests)
 		return
 	}
-	l.updated = now
-	l.current.age(elapsed, l.limit)
-	l.recurring.age(elapsed, l.limit)
+	a.lead -= float64(d.requests)
+	if a.lead < 0 {
+		a.heaviest, a.lead = d.flow, -a.lead
+	}
 }
 
-// saturation returns the load as a multiple of the limit.
-func (l *renewalLoad) saturation() float64 {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.updateLocked(time.Now())
-	return l.peakLocked() / l.limit
+// addProbe records the delay of a probe that has just ended.
+func (a *loadAverage) addProbe(delay time.Duration) {
+	a.delay = max(a.delay, float64(min(delay, maxDelay)))
+	a.addLateTime(delay, a.shareOf(a.recurring))
 }
 
-// saturationFor returns the saturation that applies to the acquires of the named flow. If one flow causes most
-// of the load, the others get a lower value, and may still acquire: see [flowLoads].
-func (l *renewalLoad) saturationFor(name string) float64 {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.updateLocked(time.Now())
-	return max(l.current.peakFor(name), l.recurring.peakFor(name)) / l.limit
+// addOverdue records that a renewal has just been applied, after waiting for too long.
+func (a *loadAverage) addOverdue(waited time.Duration) {
+	a.addLateTime(waited, 1)
+	a.overdueAt = a.updated
+}
+
+func (a *loadAverage) addLateTime(late time.Duration, share float64) {
+	late = min(late, a.updated.Sub(a.overdueAt)) // the time until overdueAt is already counted
+	late = min(late, maxHiccup+time.Duration(a.load*float64(loadWindow)))
+	a.load = min(1, a.load+share*(1-decay(late)))
+}
+
+func (a *loadAverage) shareOf(requests float64) float64 {
+	if a.requests == 0 {
+		return 0
+	}
+	return requests / a.requests
+}
+
+// loadFor returns the load that applies to the named flow. One heavy flow must not lock out the others. If it sends 90%
+// of the requests, its lead is 80%, and only the remaining 20% of the load apply to them.
+func (a *loadAverage) loadFor(name string) float64 {
+	if name == a.heaviest {
+		return a.load
+	}
+	return a.load * (1 - a.shareOf(a.lead))
+}
+
+// loadMeter keeps a [loadAverage] up to date. It is safe for concurrent use.
+type loadMeter struct {
+	limit     float64       // [Limits].RenewalLoad
+	requested chan struct{} // signaled by each request
+
+	mu      sync.Mutex
+	average loadAverage
+}
+
+func newLoadMeter(limits Limits) *loadMeter {
+	return &loadMeter{limit: limits.RenewalLoad, requested: make(chan struct{}, 1)}
+}
+
+// probeLoop runs one probe after another while requests arrive, until ctx is done. It wakes no idle node.
+func (m *loadMeter) probeLoop(ctx context.Context, yield func()) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-m.requested:
+		}
+		due := time.Now().Add(probeSleep + timerResolution)
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(probeSleep):
+		}
+		yield() // a goroutine that a timer wakes skips the run queue, in which requests wait
+		delay := max(0, time.Since(due))
+		m.with(func(a *loadAverage) { a.addProbe(delay) })
+	}
+}
+
+// with calls use with the current average.
+func (m *loadMeter) with(use func(*loadAverage)) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.average.advance(time.Now())
+	use(&m.average)
+}
+
+// count records a call with that many requests, of which some recur.
+func (m *loadMeter) count(ctx context.Context, requests, recurring int) {
+	d := demand{flow: flow.Of(ctx), requests: requests, recurring: recurring}
+	m.with(func(a *loadAverage) { a.addDemand(d) })
+	wakeup.Signal(m.requested)
+}
+
+// recordEntry looks for overdue renewals among the items of an entry that was just applied. commit is the commit
+// latency.
+func (m *loadMeter) recordEntry(items []*item, commit time.Duration) {
+	now := time.Now()
+	var longest time.Duration
+	for _, it := range items {
+		longest = max(longest, it.call.overdueWait(now, commit))
+	}
+	if longest > 0 {
+		m.with(func(a *loadAverage) { a.addOverdue(longest) })
+	}
+}
+
+// A renewal is overdue if it takes longer than normalCommits commits, plus 1/lateShare of its TTL or minLate. So a slow
+// disk or link alone makes none overdue.
+const (
+	normalCommits = 4
+	lateShare     = 20
+	minLate       = 100 * time.Millisecond
+)
+
+// overdueWait returns how long c has waited if it is an overdue renewal, and otherwise 0. Lingering is deliberate, and
+// does not count.
+func (c *call) overdueWait(now time.Time, commit time.Duration) time.Duration {
+	if c.ttl == 0 {
+		return 0
+	}
+	waited := min(now.Sub(c.arrived), now.Sub(c.lingerUntil))
+	if waited < normalCommits*commit+max(c.ttl/lateShare, minLate) {
+		return 0
+	}
+	return waited
+}
+
+func (m *loadMeter) current() (average loadAverage) {
+	m.with(func(a *loadAverage) { average = *a })
+	return average
+}
+
+// cpuDelay returns the recent peak of the time for which this node's work has waited for a CPU.
+func (m *loadMeter) cpuDelay() time.Duration { return time.Duration(m.current().delay) }
+
+// saturation returns the load as a multiple of its limit.
+func (m *loadMeter) saturation() float64 { return m.current().load / m.limit }
+
+// saturationFor returns the saturation that applies to the acquires of the named flow.
+func (m *loadMeter) saturationFor(name string) float64 {
+	average := m.current()
+	return average.loadFor(name) / m.limit
+}
+
+// retrySpacing returns the time between the retries of rejected callers. For example, a leader that serves 4,000
+// requests per second at a saturation of 2 can sustain about 2,000. It then allows 250 retries per second.
+func (m *loadMeter) retrySpacing() time.Duration {
+	average := m.current()
+	perRequest := float64(loadWindow) / max(1, average.requests)
+	return time.Duration(min(retryShare*perRequest*average.load/m.limit, float64(minRetryAfter)))
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -39,6 +40,9 @@ type machine struct {
 	process  *process         // the running process, nil if none
 	dir      string           // the data directory of the running or the next process
 	synced   syncHistory      // what it has made durable, for the checks in durability.go
+
+	// cpuDelay is how long the node's work waits for a CPU. The mutex does not guard it.
+	cpuDelay atomic.Int64
 
 	// quorums.go uses the last two fields to decide whether the node should be able to help commit.
 	// faultyUntil is when the effect of its last failpoint ends.
@@ -136,6 +140,12 @@ func (m *machine) kill(proc *process, what, detail string) {
 	m.dir = next
 	proc.drive.end()
 	c.recordEvent(m, what, detail)
+}
+
+// yield stands for the time that the node's other goroutines need. It takes a millisecond, which the node tolerates as
+// the resolution of its timers, and a microsecond more, so that a tiny limit on the load can be reached.
+func (m *machine) yield() {
+	time.Sleep(time.Millisecond + time.Microsecond + time.Duration(m.cpuDelay.Load()))
 }
 
 // running returns the process of m, nil if none.

@@ -106,6 +106,7 @@ func (proc *process) deps() node.Deps {
 	return node.Deps{
 		Clock:      m.clock,
 		Logger:     c.logger.Named(m.config.ID),
+		Yield:      m.yield,
 		Listen:     proc.listen,
 		Dial:       proc.dial,
 		OpenStores: proc.openStores,
