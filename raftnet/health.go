@@ -76,6 +76,7 @@ func (m *monitor) progress() failover.Progress {
 		WriteLatency:  max(m.writes.recent().Median(), writing),
 		CommitLatency: m.commits.recent().Median(),
 		Stalled:       max(writing, applying, mainLoopBusy, committing),
+		CPUDelay:      m.load.cpuDelay(),
 	}
 }
 
@@ -187,10 +188,12 @@ func (m *monitor) quorumLoop() {
 func (m *monitor) quorumResponds() bool {
 	voters := m.voters()
 	peers := m.detector.Peers()
+	// A node that is short of CPU reads the responses late.
+	tolerated := failover.AllowForCPU(m.cfg.Tuning.MinSilence, m.load.cpuDelay())
 	responding := 0
 	for _, id := range voters {
 		// This node is not among its peers. It gets the zero value, which has no silence, and so counts.
-		if p := peers[string(id)]; p.Responsive || p.Silence < m.cfg.Tuning.MinSilence {
+		if p := peers[string(id)]; p.Responsive || p.Silence < tolerated {
 			responding++
 		}
 	}

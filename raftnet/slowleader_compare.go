@@ -18,6 +18,9 @@ const (
 	diskMargin = 5 * time.Millisecond
 	// diskStall is the duration from which a write counts as a stall.
 	diskStall = 50 * time.Millisecond
+	// A write blocks in about writeSyscalls system calls. A leader that is short of CPU waits for one after each, which
+	// says nothing about its disk.
+	writeSyscalls = 4
 	// An advantage shrinks advantageDecay times slower than it grows, so that intermittent stalls add up.
 	advantageDecay = 10
 )
@@ -49,8 +52,9 @@ func clearlyHealthier(p failover.Peer, ownWrite time.Duration) bool {
 // Taking the fastest write helps if all disks become slow at once. The leader notices its own disk before the voters
 // report theirs, and must not step down for a voter that is just as slow.
 func (t *leaderTransfer) ownWriteLatency(recent failover.Window) time.Duration {
+	latency := recent.Min()
 	if writing, _ := t.monitor.writes.running(); writing >= diskStall {
-		return max(recent.Min(), writing)
+		latency = max(latency, writing)
 	}
-	return recent.Min()
+	return latency - writeSyscalls*t.load.cpuDelay()
 }

@@ -36,6 +36,9 @@
 // works. The last row needs neither backoff nor roundTrip, because comparing the two disks shows directly whether an
 // election would help.
 //
+// A leader that is short of CPU reports how long its work waits for one. The 300 ms then grow by four times that delay,
+// and the 1.2 s in proportion.
+//
 // Time in which the follower is itself paused or blocked does not count against the leader.
 //
 // A leader can also stall because a large request takes long to reach its followers. Its own link may be bad, so it is

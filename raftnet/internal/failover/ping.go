@@ -58,6 +58,8 @@ type Progress struct {
 	// the state machine has been busy with one operation. For a leader, it is also the time for which it has had
 	// pending entries without committing any.
 	Stalled time.Duration `json:"stalled,omitempty"`
+	// CPUDelay is the recent peak of the time for which the leader's work has waited for a CPU.
+	CPUDelay time.Duration `json:"cpu_delay,omitempty"`
 }
 
 const (

@@ -47,7 +47,7 @@ func (d *Detector) updateLinksLocked(ctx context.Context, members []raft.Server)
 
 // pingLocked starts the pings that are due, and returns the time of the next round.
 func (d *Detector) pingLocked(s Status, now time.Time) time.Time {
-	threshold := d.thresholdLocked(s, d.cfg.MinSilence)
+	threshold := d.thresholdLocked(s, d.leaderSilenceLocked(s))
 	pace := d.paceLocked(now)
 	next := now.Add(pace.roundDelay(now))
 

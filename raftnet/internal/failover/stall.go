@@ -61,14 +61,14 @@ func (d *Detector) measureStallLocked(s Status, leader *link) (began time.Time, 
 	stalled := min(leader.report.Stalled, sinceSelfStalled, sinceCommit)
 	began = reportedAt.Add(-stalled)
 
-	// There are two thresholds, and it is enough to reach one. The general threshold is minStall, plus allowances for
-	// slow links and for earlier elections that did not help.
-	overGeneral := stalled - d.thresholdLocked(s, d.minStall())
+	// There are two thresholds, and it is enough to reach one. The general threshold has allowances for slow links and
+	// for earlier elections that did not help.
+	overGeneral := stalled - d.thresholdLocked(s, d.leaderStallLocked(s))
 
 	// A leader that is stuck in a disk write gets no such allowances, because the probe shows directly whether this
 	// node would do better.
 	stalledInWrite := min(stalled, leader.report.WriteLatency)
-	overWrite := stalledInWrite - d.minStall()
+	overWrite := stalledInWrite - d.leaderStallLocked(s)
 
 	return began, max(overGeneral, overWrite)
 }

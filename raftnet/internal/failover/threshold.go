@@ -20,6 +20,25 @@ const (
 	stallFactor = 4
 )
 
+// AllowForCPU extends the tolerated silence of a node whose work waits up to cpuDelay for a CPU.
+func AllowForCPU(silence, cpuDelay time.Duration) time.Duration {
+	return silence + delayFactor*cpuDelay
+}
+
+// leaderSilenceLocked returns the lowest threshold for the silence of the current leader. A leader that has reported a
+// lack of CPU gets more time, because its successor would get the same load.
+func (d *Detector) leaderSilenceLocked(s Status) time.Duration {
+	if l := d.links[s.Leader]; l != nil {
+		return AllowForCPU(d.cfg.MinSilence, l.report.CPUDelay)
+	}
+	return d.cfg.MinSilence
+}
+
+// leaderStallLocked returns the lowest threshold for a stall of the current leader.
+func (d *Detector) leaderStallLocked(s Status) time.Duration {
+	return stallFactor * d.leaderSilenceLocked(s)
+}
+
 // thresholdLocked returns how long the leader may be silent or stalled. That is base, doubled for each election whose
 // winner had to be replaced too, plus an allowance for slow links.
 //

@@ -142,7 +142,7 @@ func (d *Detector) examineLeaderLocked(s Status) suspicion {
 		return noSuspicion
 	case l.failures >= maxFailures:
 		return leaderUnreachable
-	case l.silence() >= d.thresholdLocked(s, d.cfg.MinSilence):
+	case l.silence() >= d.thresholdLocked(s, d.leaderSilenceLocked(s)):
 		return leaderSilent
 	case !l.sentAt.After(d.verdict.since): // the leader's latest response may be from before it was elected
 		return noSuspicion
