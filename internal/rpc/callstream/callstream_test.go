@@ -131,7 +131,7 @@ func TestStreamErrorMatchesUnaryError(t *testing.T) {
 }
 
 // The first call is sent and times out, so its outcome is unknown. The second has expired before it is sent.
-// The third succeeds. The server knows the deadlines, so it must get no cancellation.
+// The third succeeds. The first must be canceled: a server that resumes after a pause would give it its whole timeout.
 func TestCallDeadline(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := &fakeServer{stream: func(s *fakeServer, stream bidi) error {
@@ -160,8 +160,8 @@ func TestCallDeadline(t *testing.T) {
 		if _, err := renew(t.Context(), conn, "the next"); err != nil {
 			t.Error(err)
 		}
-		if c := s.counts(); c.cancels != 0 || c.calls != 2 {
-			t.Errorf("sent a redundant cancellation for a call that timed out: %+v", c)
+		if c := s.counts(); c.cancels != 1 || c.calls != 2 {
+			t.Errorf("the server received %+v, want 2 calls and 1 cancellation", c)
 		}
 	})
 }

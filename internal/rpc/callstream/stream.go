@@ -101,8 +101,9 @@ func (s *stream) abandon(call *pending, why error) {
 	switch {
 	case !call.sent:
 		s.queue.withdraw(call)
-	case errors.Is(why, context.Canceled) && !s.rejectsCalls:
-		// Tell the server to stop. After a timeout that is unnecessary, because the server has the deadline too.
+	case !s.rejectsCalls:
+		// Tell the server to stop, even after a timeout. The server counts the timeout from when it reads the call,
+		// which is much later if it is paused or overloaded.
 		s.queue.addCancellation(call.message.Id)
 		wakeup.Signal(s.wake)
 	}
