@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/lease"
@@ -18,7 +19,7 @@ func TestSaturatedClusterKeepsItsOwnersAndRecovers(t *testing.T) {
 	t.Parallel()
 	lowRenewalLimit := func(c *Cluster) {
 		for _, m := range c.machines {
-			m.limits.tuning.RenewalLoad = 2e-5 // the share of the capacity that renewals may use
+			m.limits.tuning.RenewalLoad = 2e-5 // the fraction of the time for which it may be late
 		}
 	}
 	runScenario(t, threeNodes, lowRenewalLimit, func(s *scenario) {
@@ -56,5 +57,57 @@ func TestSaturatedClusterKeepsItsOwnersAndRecovers(t *testing.T) {
 		if _, err := acquire(len(held), time.Minute); err != nil {
 			s.t.Errorf("Acquire() without load = %v, want nil", err)
 		}
+	})
+}
+
+// starve makes a node short of CPU: each message, each write and the node's own measurement wait for that long. A delay
+// of 0 ends the fault.
+func starve(s *scenario, node int, delay time.Duration) {
+	s.machines[node].cpuDelay.Store(int64(delay))
+	slowPeers(s, node, 2*delay)
+	slowClients(s, node, 2*delay)
+	slowDisk(s, node, delay)
+}
+
+// The leader's work gets later and later, until its pings take three times as long as a leader may normally be silent.
+// It must stay the leader, keep its holders and its waiter, and reject new leases. When the fault ends, it must grant
+// them again, and be replaced as fast as usual if it fails.
+func TestStarvedLeaderStaysAndRecovers(t *testing.T) {
+	runSlowScenario(t, func(s *scenario, leader int) {
+		const ttl = 10 * time.Second
+		k, closeClient := track(s)
+		defer closeClient()
+		for i := range 8 {
+			h, cleanup := s.newHolder(i%2, ttl)
+			defer cleanup()
+			k.hold(h, fmt.Sprint("k", i))
+			time.Sleep(ttl / 24) // spreads the renewals
+		}
+
+		leaderChanges := s.countLeaderChanges()
+		for delay := 30 * time.Millisecond; delay < 500*time.Millisecond; delay *= 2 {
+			starve(s, leader, delay)
+			time.Sleep(2 * time.Second)
+		}
+		wait := lease.AcquireRequest{Key: "k0", Owner: "waiter", TTL: ttl, Wait: ttl, RequestID: "wait"}
+		ctx, cancel := withTimeout(2 * ttl)
+		defer cancel()
+		_, err := s.direct[leader].Acquire(ctx, wait)
+		assert.Equal(s.t, lease.CodeHeld, lease.CodeOf(err), "the waiter: %v", err)
+		_, err = s.acquire(leader, "new", "o", ttl)
+		assert.NotZero(s.t, lease.RetryAfter(err), "a new lease during the fault: %v", err)
+
+		starve(s, leader, 0)
+		time.Sleep(ttl)
+		_, err = s.acquire(leader, "new", "o", ttl)
+		assert.NoError(s.t, err, "a new lease after the fault")
+		assert.Zero(s.t, leaderChanges(), "leader changes")
+		for _, l := range k.held {
+			assert.NoError(s.t, l.Check())
+		}
+
+		time.Sleep(ttl)
+		require.NoError(s.t, s.Stop(leader))
+		assert.Less(s.t, s.writeFor(k.client, time.Second).gap, 500*time.Millisecond, "the gap in a later failover")
 	})
 }
