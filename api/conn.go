@@ -6,11 +6,13 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"golang.org/x/time/rate"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
 
 	"github.com/leasenode/leasenode/api/internal/admission"
 	"github.com/leasenode/leasenode/api/internal/sendbudget"
+	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/base/connlimit"
 )
 
@@ -34,11 +36,30 @@ type clientConn struct {
 	// no further authentication.
 	anonymous *anonymousConn
 	limiters  *admission.FlowLimiters
+	turn      admission.Turn
 }
 
 // Read implements [net.Conn]. It paces the reads, so that one client's burst of calls cannot delay other
 // clients.
-func (c *clientConn) Read(b []byte) (int, error) { return c.limiters.PacedRead(c.Conn, b) }
+func (c *clientConn) Read(b []byte) (int, error) {
+	n, err := c.limiters.PacedRead(c.Conn, b)
+	if n > 0 {
+		c.limiters.AwaitTurn(&c.turn)
+	}
+	return n, err
+}
+
+// noteHolder is an interceptor that records when a connection's client was last granted or renewed a lease.
+func noteHolder(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+	response, err := handle(ctx, req)
+	switch req.(type) {
+	case *leasepb.AcquireRequest, *leasepb.RenewRequest, *leasepb.BatchRenewRequest, *leasepb.RenewSessionRequest:
+		if conn := connOf(ctx); err == nil && conn != nil {
+			conn.turn.NoteHolder()
+		}
+	}
+	return response, err
+}
 
 // isEvicted reports whether the node has closed the connection because the client left too much unread. c may
 // be nil.
@@ -71,6 +92,7 @@ type connInfo struct {
 //   - [sendbudget.Conn] does the same for the pages of listings and the messages of watches.
 //   - [clientConn] paces the reads.
 func (c connCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	c.limiters.AwaitTurn(&admission.Turn{})
 	var conn net.Conn
 	var info credentials.AuthInfo
 	err := c.handshake(raw, func() (err error) {

@@ -36,6 +36,7 @@ func publicInterceptors(
 	call := chainUnary(
 		n.Trace,                 // starts the span; first, so that the span includes queuing
 		observe.unary,           // records the status that the client gets
+		noteHolder,              // lets the connection go first in an overload
 		errs.status,             // converts the errors of all later stages to gRPC statuses
 		cluster.unary,           // rejects a call that is meant for another cluster, before it costs quota
 		n.Calls.LimitNewWaiters, // rejects a new wait for a key if the flow is short of memory, before it costs quota

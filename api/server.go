@@ -59,6 +59,7 @@ type PublicServer struct {
 	// Gateway calls the same services for HTTP clients, in process.
 	Gateway   *Gateway
 	quotas    quotaGuard
+	limiters  *admission.FlowLimiters
 	throttled *prometheus.GaugeVec
 }
 
@@ -124,9 +125,13 @@ func NewPublicServer(n Config, health *Health, registry prometheus.Registerer) (
 		Server:    server,
 		Gateway:   newGateway(server, creds, intercept, service, cluster),
 		quotas:    quotas,
+		limiters:  limiters,
 		throttled: metrics.throttled,
 	}, nil
 }
+
+// Yield waits for as long as a renewal that arrives now would wait for a CPU.
+func (s *PublicServer) Yield() { s.limiters.Yield() }
 
 // unreadBudgets limit the memory of the responses that clients have not read. Config.Calls does that for requests.
 type unreadBudgets struct {

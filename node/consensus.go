@@ -92,7 +92,7 @@ func (n *Node) openConsensus(ctx context.Context) error {
 		Stores:       n.raftStores(),
 		Abstain:      n.stores.Full, // a node with a full disk does not stand for election
 		Clock:        n.deps.Clock,
-		Yield:        n.deps.Yield,
+		Yield:        n.yield,
 		TestClock:    n.deps.TestClock,
 		Tuning:       n.cfg.tuning(n.deps.Tuning),
 		Logger:       n.deps.Logger,

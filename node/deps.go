@@ -47,7 +47,7 @@ type Deps struct {
 	// It restricts the node to loopback addresses. No flag or environment variable of a production
 	// node enables it.
 	TestClock bool
-	// Yield is that of [raftnet.Config].
+	// Yield, if set, replaces that of [raftnet.Config].
 	Yield func()
 	// OpenStores opens the log, the vote and the snapshots.
 	OpenStores func(storage.Config) (*storage.Stores, error)

@@ -61,6 +61,7 @@ type Node struct {
 	cannotInit atomic.Pointer[lease.InitError]
 
 	servers       []*grpc.Server
+	yield         func() // waits for a CPU as a client's request does
 	metricsServer *http.Server
 	web           *webServer
 

@@ -44,6 +44,10 @@ func (n *Node) serve(context.Context) error {
 
 	peerServer := api.NewPeerServer(self, public)
 	n.servers = []*grpc.Server{public.Server, peerServer}
+	n.yield = public.Yield
+	if n.deps.Yield != nil {
+		n.yield = n.deps.Yield
+	}
 	if err := n.serveClients(public); err != nil {
 		return err
 	}

@@ -48,8 +48,8 @@ type Config struct {
 	// must then be closed, and can be restarted. It must not block.
 	OnFailure func(error)
 	Clock     lease.Clock
-	// Yield lets all other runnable goroutines go first; nil for runtime.Gosched. A simulation sleeps in it, to make the
-	// node short of CPU.
+	// Yield waits for a CPU as a renewal that arrives now would; nil for runtime.Gosched. The leader times it, to tell
+	// whether it is overloaded.
 	Yield func()
 	// TestClock freezes the cluster clock while this node is the leader, so that only
 	// [Node.AdvanceClock] moves it. It is for testing applications. Holders measure real time, so

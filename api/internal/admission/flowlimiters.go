@@ -37,6 +37,8 @@ type FlowLimiters struct {
 	pages *limiter // building a page of a listing, history or watch
 	reads *limiter // reading from the network; see [FlowLimiters.PacedRead]
 
+	rounds rounds // orders the reads of all connections
+
 	gosched func() // runtime.Gosched; tests replace it to simulate a busy node
 }
 
@@ -66,6 +68,7 @@ func NewFlowLimiters(throttled *prometheus.GaugeVec) *FlowLimiters {
 		pages:    limit("pages", halfOfCPUs, busyRetryAfter),
 		listings: limit("listings", clientListings, busyRetryAfter),
 		reads:    limit("reads", halfOfCPUs, busyRetryAfter),
+		rounds:   rounds{size: roundSize * runtime.GOMAXPROCS(0), gosched: runtime.Gosched},
 		gosched:  runtime.Gosched,
 	}
 }

@@ -15,6 +15,8 @@ import (
 //  1. After each large read, the connection yields: it lets the runnable goroutines go first, with runtime.Gosched.
 //  2. If that yield was slow, Go's run queue is long. A busy client then also pauses while others are renewing.
 //
+// Many connections with a small read each have the same effect; see [rounds].
+//
 // A "flow" is all connections and calls of one client.
 
 const (
