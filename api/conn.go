@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"io"
 	"net"
 
 	"github.com/hashicorp/go-hclog"
@@ -93,6 +94,10 @@ type connInfo struct {
 //   - [clientConn] paces the reads.
 func (c connCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	c.limiters.AwaitTurn(&admission.Turn{})
+	if connlimit.HungUp(raw) { // after a pause or in an overload, most clients in the backlog have given up
+		return nil, nil, io.EOF
+	}
+
 	var conn net.Conn
 	var info credentials.AuthInfo
 	err := c.handshake(raw, func() (err error) {
