@@ -67,7 +67,7 @@ func (n *Node) ReleaseTo(ctx context.Context, m lease.Mutation, recipient string
 
 // Tick commits an entry with the leader's clock and no mutation.
 func (n *Node) Tick(ctx context.Context) error {
-	n.load.count(ctx, 1, 0)
+	n.load.probe() // a leader can be short of CPU without any renewals
 	return n.proposer.tick(ctx)
 }
 

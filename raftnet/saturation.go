@@ -13,7 +13,7 @@ import (
 // This file measures how late the leader's own work is. It assumes nothing about the leader's capacity.
 //
 // A leader that is short of CPU is late before it has even read a request, so the request cannot show that. Instead, a
-// "probe" sleeps briefly and then yields, as long as requests arrive. Any extra time that this takes is its "delay".
+// "probe" sleeps briefly and then yields, as long as renewals arrive. Any extra time that this takes is its "delay".
 //
 // The "load" is the fraction of recent time in which the leader was late because of renewals:
 //
@@ -129,7 +129,7 @@ func (a *loadAverage) loadFor(name string) float64 {
 // loadMeter keeps a [loadAverage] up to date. It is safe for concurrent use.
 type loadMeter struct {
 	limit     float64       // [Limits].RenewalLoad
-	requested chan struct{} // signaled by each request
+	requested chan struct{} // see probe
 
 	mu      sync.Mutex
 	average loadAverage
@@ -139,7 +139,7 @@ func newLoadMeter(limits Limits) *loadMeter {
 	return &loadMeter{limit: limits.RenewalLoad, requested: make(chan struct{}, 1)}
 }
 
-// probeLoop runs one probe after another while requests arrive, until ctx is done. It wakes no idle node.
+// probeLoop runs the requested probes one at a time, until ctx is done. It wakes no idle node.
 func (m *loadMeter) probeLoop(ctx context.Context, yield func()) {
 	for {
 		select {
@@ -171,8 +171,13 @@ func (m *loadMeter) with(use func(*loadAverage)) {
 func (m *loadMeter) count(ctx context.Context, requests, recurring int) {
 	d := demand{flow: flow.Of(ctx), requests: requests, recurring: recurring}
 	m.with(func(a *loadAverage) { a.addDemand(d) })
-	wakeup.Signal(m.requested)
+	if recurring > 0 {
+		m.probe()
+	}
 }
+
+// probe asks for one more probe. It does not block.
+func (m *loadMeter) probe() { wakeup.Signal(m.requested) }
 
 // recordEntry looks for overdue renewals among the items of an entry that was just applied. commit is the commit
 // latency.
