@@ -62,9 +62,9 @@ func (c *conns) lookUpMembers(ctx context.Context, targets func() []string, time
 	return !slices.ContainsFunc(members, func(m *leasepb.Member) bool { return m.GetApiAddr() == "" })
 }
 
-// refreshMembersIfDue refreshes the member list in the background if that is due, starting at addr, which
-// has just responded. The client can thus find the cluster even after all of its endpoints are
-// replaced. A failed lookup is retried until the next is due.
+// refreshMembersIfDue refreshes the member list in the background if that is due. addr has just responded, so the
+// client can find the cluster even after all of its endpoints are replaced. A failed lookup is retried until the next
+// is due.
 func (c *conns) refreshMembersIfDue(addr string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -72,10 +72,14 @@ func (c *conns) refreshMembersIfDue(addr string) {
 		return
 	}
 	c.members.postponeRefresh()
-	c.background.Go(func() {
-		targets := func() []string { return append([]string{addr}, c.addresses()...) }
-		c.lookUpMembers(c.lifetime, targets, membersInterval)
+
+	// A lookup costs as much as several renewals. addr is usually the leader, so prefer any other open connection.
+	others := slices.DeleteFunc(slices.Clone(c.addressesLocked()), func(other string) bool {
+		return other == addr || c.stateLocked(other) != linkReady
 	})
+	preferred := append(shuffled(others), addr)
+	targets := func() []string { return slices.Concat(preferred, c.addresses()) }
+	c.background.Go(func() { c.lookUpMembers(c.lifetime, targets, membersInterval) })
 }
 
 // refreshMembersNow refreshes the member list synchronously, from any node.
