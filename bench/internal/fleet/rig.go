@@ -263,7 +263,8 @@ func (r *rig) measureRest(ctx context.Context) (used restingUsage, err error) {
 	pids := r.cluster.Pids()
 	var before [nodes]time.Duration
 	for i, pid := range pids {
-		if before[i], err = proc.CPUOf(pid); err != nil {
+		before[i], err = proc.CPUOf(pid)
+		if err != nil {
 			return used, err
 		}
 	}

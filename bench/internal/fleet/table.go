@@ -56,7 +56,7 @@ These figures cover the whole trial, unless a column names the window.
 
 - **Held / wanted** is how many leases the holders had at the end, and how many they tried to hold.
 - **Rejections** are acquires that the cluster refused because it was overloaded.
-- **Saturation** is the load from renewals, divided by what the leader can sustain. It is sampled every 5 s.
+- **Saturation** is how late renewals make the leader, relative to its limit. It is sampled every 5 s.
   At 1, the leader starts to reject new leases, to protect the existing ones.`}
 
 	timelineSection = report.Section{Title: "Overload over time", Text: `
