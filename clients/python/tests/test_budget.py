@@ -23,7 +23,7 @@ from leasenode._transport import Transport
 from leasenode._watch import Reader
 from support import VirtualTime
 
-Sent = namedtuple("Sent", "node path dialed")
+Sent = namedtuple("Sent", "node path key dialed")
 MESSAGE = b'data: {"reset":false,"records":[],"synced":true,"events":[],"position":"1"}\n\n'
 
 
@@ -69,7 +69,8 @@ class Pool:
     async def request(self, _method, url, **options):
         node, _, path = url.partition("/v1/")
         idle = [c for c in self.open_to(node) if not c.busy]
-        self.test.sent.append(Sent(node, path, dialed=not idle))
+        body = options["json"] or {}
+        self.test.sent.append(Sent(node, path, body.get("key", ""), dialed=not idle))
         if self.test.states[node] == "killed":
             raise OSError("refused")
         if not idle:
@@ -79,7 +80,7 @@ class Pool:
         connection = idle[-1]
         connection.busy = True
         try:
-            yield await self.respond(connection, path, options["json"] or {})
+            yield await self.respond(connection, path, body)
         except (asyncio.CancelledError, OSError):
             connection.closed.set()
             raise
@@ -247,6 +248,23 @@ class BudgetTest(VirtualTime):
             self.assertLessEqual(len(await self.sent_in(15)), 50)
             self.assertFalse(stop.done)
             self.assertGreater(self.watched_at, self.now - 5)
+
+        self.run_loop(main())
+
+    def test_rejected_acquires_do_not_delay_a_reconnection(self):
+        async def main():
+            await self.start(1)
+            self.set("bc", "killed")
+            for i in range(40):
+                self.background(self.acquire(self.core, f"rejected{i}", math.inf))
+            await self.sent_in(10)
+            self.set("c", "up")
+            sent = await self.sent_in(60)
+            for renewal in True, False:
+                self.assertTrue(self.transport.connections.count("c", renewal=renewal))
+            retries = sum(s.key.startswith("rejected") for s in sent)
+            self.assertGreater(retries, 10, "the node that is down does not take all tokens")
+            self.assertLessEqual(retries, 60 + 10, "pings earn no tokens for them")
 
         self.run_loop(main())
 

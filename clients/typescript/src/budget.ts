@@ -103,15 +103,26 @@ export class Budget {
     return taken;
   }
 
-  /** Takes tokens for background work, unless callers may need them. */
+  /**
+   * Takes tokens for background work, unless callers may need them. It can go one token deeper than
+   * rejected acquires, whose backlog would otherwise starve it.
+   */
   takeSpare(tokens: number): boolean {
-    if (this.#hasBacklog || this.#bucket.tokens(performance.now()) < spareLevel) {
+    const isLow = this.#bucket.tokens(performance.now()) < spareLevel - 1;
+    if (isLow || this.#queues.urgent.size > 0 || this.#queues.normal.size > 0) {
       return false;
     }
     for (let i = 0; i < tokens; i++) {
       this.#take();
     }
     return true;
+  }
+
+  /** Credits background work. It needs no leader, so it earns nothing for queued requests. */
+  earnSpare(): void {
+    if (!this.#hasBacklog) {
+      this.earn(undefined, { paid: true });
+    }
   }
 
   /** Credits an attempt that has ended with a result or with `error`, if it made progress. */

@@ -80,7 +80,10 @@ export class Upkeep {
       }
     }
     if (this.stayConnected && connections.pooled) {
-      for (const node of endpoints.known.filter((url) => !this.#connecting.has(url))) {
+      const nodes = endpoints.known.filter((url) => !this.#connecting.has(url));
+      // Start anywhere, or a node that stays down could take the only token of every pass.
+      const first = Math.floor(Math.random() * nodes.length);
+      for (const node of [...nodes.slice(first), ...nodes.slice(0, first)]) {
         this.#connecting.add(node);
         void this.#connect(node).finally(() => this.#connecting.delete(node));
       }
@@ -130,7 +133,7 @@ export class Upkeep {
         return;
       }
       this.#pingedAt.set(name, performance.now());
-      budget.earn(undefined, { paid: true });
+      budget.earnSpare();
     }
   }
 }

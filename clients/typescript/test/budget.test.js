@@ -26,6 +26,9 @@ async function serve(path, body) {
   if (body.key?.startsWith('busy')) {
     return failure('LEASE_HELD', { record: lease({ ...body, owner: 'x' }), queue_position: 0 });
   }
+  if (body.key?.startsWith('rejected')) {
+    return failure('EXHAUSTED', { metadata: { retry_after_ms: '100' } });
+  }
   if (path.endsWith('-session')) {
     const session = {
       ...lease({ ...body, session: '1' }),
@@ -46,7 +49,7 @@ async function serve(path, body) {
 /** Three nodes behind a pool of HTTP/1.1 connections. A node is 'up', 'killed' or 'frozen'. */
 class Nodes {
   states = { a: 'up', b: 'up', c: 'up' };
-  /** Each request: its node, its path, its time, and whether it has dialed. */
+  /** Each request: its node, its path, its key, its time, and whether it has dialed. */
   sent = [];
   #connections = new Set();
 
@@ -89,7 +92,8 @@ class Nodes {
 
   async #fetch(pool, { host: node, pathname: path }, init, { fresh, renewal = false }) {
     const idle = fresh ? undefined : this.#pool(pool, node, renewal).find(({ reset }) => !reset);
-    this.sent.push({ node, path, at: performance.now(), dialed: !idle });
+    const request = JSON.parse(init.body) ?? {};
+    this.sent.push({ node, path, key: request.key, at: performance.now(), dialed: !idle });
     if (this.states[node] === 'killed') {
       throw new TypeError('fetch failed', { cause: { syscall: 'connect' } });
     }
@@ -116,7 +120,7 @@ class Nodes {
       const body = { getReader: () => ({ read, cancel: async () => {} }) };
       return whenAlive({ ok: true, headers: new Headers(), body });
     }
-    const body = await whenAlive(serve(path, JSON.parse(init.body) ?? {}));
+    const body = await whenAlive(serve(path, request));
     init.signal.removeEventListener('abort', reset);
     connection.reset = undefined;
     const text = async () => JSON.stringify(body);
@@ -154,7 +158,7 @@ async function start(t, size) {
     return nodes.sent.slice(before);
   };
   await pass(20);
-  return { nodes, client, leases, watched, pass, run };
+  return { nodes, client, holder, leases, watched, pass, run };
 }
 
 for (const state of ['killed', 'frozen']) {
@@ -227,6 +231,23 @@ test('client replaces dropped connections before its lease is fenced', async (t)
   const sent = await pass(15);
   assert.ok(!signal.aborted && watched.at > performance.now() - 5000);
   assert.ok(sent.length <= 50, `${sent.length} requests`);
+});
+
+test('rejected acquires do not delay a reconnection', async (t) => {
+  const { nodes, holder, pass } = await start(t, 1);
+  nodes.set('a', 'killed');
+  nodes.set('c', 'killed');
+  await pass(10);
+  for (let i = 0; i < 40; i++) {
+    holder.waitFor(`rejected${i}`).catch(() => {});
+  }
+  await pass(10);
+  nodes.set('c', 'up');
+  const sent = await pass(60);
+  assert.ok(sent.filter(({ node, dialed }) => node === 'c' && dialed).length >= 2);
+  // The node that is down does not take all tokens, and pings earn none.
+  const retries = sent.filter(({ key }) => key?.startsWith('rejected')).length;
+  assert.ok(retries > 10 && retries <= 60 + 10, `${retries} retries`);
 });
 
 test('client that only reads keeps no connections', async (t) => {

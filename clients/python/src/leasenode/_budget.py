@@ -81,13 +81,21 @@ class Budget:
         return ticket
 
     def take_spare(self, tokens: int) -> bool:
-        """Takes tokens for background work, unless callers may need them."""
-        is_low = self._bucket.tokens(now()) < CAPACITY - SPARE_TOKENS + 1
-        if is_low or any(self._queues.values()):
+        """Takes tokens for background work, unless callers may need them.
+
+        It can go one token deeper than rejected acquires, whose backlog would otherwise starve it.
+        """
+        is_low = self._bucket.tokens(now()) < CAPACITY - SPARE_TOKENS
+        if is_low or self._queues[Priority.URGENT] or self._queues[Priority.NORMAL]:
             return False
         for _ in range(tokens):
             self._take()
         return True
+
+    def earn_spare(self) -> None:
+        """Credits background work. It needs no leader, so it earns nothing for queued requests."""
+        if not any(self._queues.values()):
+            self.earn(None, paid=True)
 
     def earn(self, error: LeaseError | None, *, paid: bool) -> None:
         """Credits an attempt that has ended with a result or that error, if it made progress."""

@@ -73,7 +73,9 @@ class Upkeep:
 
     def _start_connecting(self) -> None:
         self._connecting = {url: task for url, task in self._connecting.items() if not task.done()}
-        for url in set(self._sender.endpoints.order).difference(self._connecting):
+        urls = [url for url in self._sender.endpoints.order if url not in self._connecting]
+        random.shuffle(urls)  # or a node that stays down could take the only token of every pass
+        for url in urls:
             self._connecting[url] = asyncio.create_task(self._connect(url))
 
     async def _connect(self, url: str) -> None:
@@ -93,4 +95,4 @@ class Upkeep:
             if not all(responded):
                 return
             self._pinged_at[url, renewal] = now()
-            self._sender.budget.earn(None, paid=True)
+            self._sender.budget.earn_spare()
