@@ -88,7 +88,8 @@ class Pool:
             connection.busy = False
 
     async def respond(self, connection, path, body):
-        await self.delay(connection, body.get("wait_ms", 10) / 1000)
+        latency = 0 if path == "ping" else self.test.latency
+        await self.delay(connection, latency + body.get("wait_ms", 10) / 1000)
         reply = serve(path, body)
         chunks = [MESSAGE] if path == "watch" else [b"", json.dumps(reply).encode()]
 
@@ -120,6 +121,7 @@ def count(connections, url, *, renewal):
 class BudgetTest(VirtualTime):
     def setUp(self):
         self.states = dict.fromkeys("abc", "up")  # or "killed" or "frozen"
+        self.latency = 0  # is added to each response of the leader
         self.sent = []
         self.connections = []
         self.tasks = []
@@ -265,6 +267,20 @@ class BudgetTest(VirtualTime):
             retries = sum(s.key.startswith("rejected") for s in sent)
             self.assertGreater(retries, 10, "the node that is down does not take all tokens")
             self.assertLessEqual(retries, 60 + 10, "pings earn no tokens for them")
+
+        self.run_loop(main())
+
+    def test_slow_cluster_gets_few_hedges_and_fences_nobody(self):
+        async def main():
+            cores = [Core(self.transport, {"owner": "o"}, 10) for _ in range(5)]
+            stops = [(await self.acquire(core, str(id(core)))).stop for core in cores]
+            await self.sent_in(10)
+            for self.latency in 2.5, 4:
+                await self.sent_in(15)
+                renewals = sum(sent.path != "ping" for sent in await self.sent_in(60))
+                scheduled = 5 * 0.3 * 60  # each has an overlapping one too
+                self.assertLessEqual(renewals, 2 * scheduled + 60)
+            self.assertFalse(any(stop.done for stop in stops))
 
         self.run_loop(main())
 

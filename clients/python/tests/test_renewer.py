@@ -66,6 +66,7 @@ class RenewerTest(unittest.TestCase):
         transport = mock.Mock(
             endpoints=Endpoints(["a", "b"], print), hedges=Hedges(), connections=Connections()
         )
+        transport.lingering_hedges = Hedges()
         clock = [0]
 
         async def send(*_, fresh):

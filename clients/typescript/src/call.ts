@@ -3,7 +3,7 @@ import type { Priority } from './budget.js';
 import { CallOutcome } from './calloutcome.js';
 import { OutcomeUnknownError, isUnserved, type LeaseError } from './errors.js';
 import { Limit, untilAborted } from './limit.js';
-import { lingerHedgeMs, minAttemptMs } from './retry.js';
+import { lingerHedgeMs, minAttemptMs, type HedgePolicy } from './retry.js';
 import type { Request, Transport } from './transport.js';
 import { noResponseError } from './unanswered.js';
 
@@ -81,10 +81,15 @@ export class Call<T> {
    * "lingers": one that the leader may delay on purpose, to commit it together with others.
    */
   get #hedgeDelay(): number {
-    return this.#transport.hedges.delay(
-      this.#callerLimit.leftMs,
-      this.#request.lingers ? lingerHedgeMs : undefined,
-    );
+    const { lingers, renewal } = this.#request;
+    // Leave time for further attempts, but do not hedge every renewal of a slow cluster.
+    const usualMs = renewal ? 1.25 * this.#hedges.latency : 0;
+    const limitMs = Math.max(this.#callerLimit.leftMs / 3, usualMs);
+    return this.#hedges.delay(limitMs, lingers ? lingerHedgeMs : undefined);
+  }
+
+  get #hedges(): HedgePolicy {
+    return this.#request.lingers ? this.#transport.lingeringHedges : this.#transport.hedges;
   }
 
   #finish(): void {
@@ -182,9 +187,7 @@ export class Call<T> {
    * earlier attempt whose endpoint was already overdue, later calls try that endpoint last.
    */
   #measure(attempt: Attempt): void {
-    if (!this.#request.lingers) {
-      this.#transport.hedges.observe(performance.now() - attempt.began);
-    }
+    this.#hedges.observe(performance.now() - attempt.began);
     for (const other of this.#attempts.open) {
       if (other.began < attempt.began) {
         this.#transport.endpoints.overtaken(other.node, attempt.node);

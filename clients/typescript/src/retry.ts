@@ -37,12 +37,13 @@ export class HedgePolicy {
     this.#latency += (ms - this.#latency) / 8;
   }
 
-  /**
-   * Returns the hedge delay, such as 200 ms for latencies of 120 ± 20 ms. To leave time for further
-   * attempts, it is capped at a third of `leftMs`, the call's remaining time.
-   */
-  delay(leftMs = Infinity, minMs = minHedgeMs): number {
+  get latency(): number {
+    return this.#latency;
+  }
+
+  /** Returns the hedge delay, such as 200 ms for latencies of 120 ± 20 ms. */
+  delay(limitMs = Infinity, minMs = minHedgeMs): number {
     const usual = this.#measured ? this.#latency + 4 * this.#deviation : firstHedgeMs;
-    return Math.min(Math.max(usual, minMs), maxHedgeMs, Math.max(minAttemptMs, leftMs / 3));
+    return Math.min(Math.max(usual, minMs), maxHedgeMs, Math.max(minAttemptMs, limitMs));
   }
 }

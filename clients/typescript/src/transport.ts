@@ -94,6 +94,8 @@ export class Transport {
   readonly endpoints: Endpoints;
   readonly warnings: Warnings;
   readonly hedges = new HedgePolicy();
+  /** For the requests that linger, whose latency says nothing about the others. */
+  readonly lingeringHedges = new HedgePolicy();
   readonly budget = new Budget();
   readonly upkeep: Upkeep;
   readonly #guard: ClusterGuard;

@@ -17,12 +17,12 @@ const failure = (reason, fields) => ({
 });
 
 /** Returns the response of a working cluster, in which the keys that start with "busy" are held. */
-async function serve(path, body) {
+async function serve(path, body, latencyMs) {
   const lease = ({ key, owner, session = '0' }) => ({
     ...{ key, owner, session, epoch: '1', forgotten_at_epoch: '0', evicted: false, attributes: {} },
     ...{ lease_until_ms: 0, remaining_ms: 10_000, changed: true },
   });
-  await sleep(body.wait_ms ?? 10);
+  await sleep(latencyMs + (body.wait_ms ?? 10));
   if (body.key?.startsWith('busy')) {
     return failure('LEASE_HELD', { record: lease({ ...body, owner: 'x' }), queue_position: 0 });
   }
@@ -49,6 +49,8 @@ async function serve(path, body) {
 /** Three nodes behind a pool of HTTP/1.1 connections. A node is 'up', 'killed' or 'frozen'. */
 class Nodes {
   states = { a: 'up', b: 'up', c: 'up' };
+  /** Is added to each response of the leader. */
+  latencyMs = 0;
   /** Each request: its node, its path, its key, its time, and whether it has dialed. */
   sent = [];
   #connections = new Set();
@@ -120,7 +122,7 @@ class Nodes {
       const body = { getReader: () => ({ read, cancel: async () => {} }) };
       return whenAlive({ ok: true, headers: new Headers(), body });
     }
-    const body = await whenAlive(serve(path, request));
+    const body = await whenAlive(serve(path, request, path === '/v1/ping' ? 0 : this.latencyMs));
     init.signal.removeEventListener('abort', reset);
     connection.reset = undefined;
     const text = async () => JSON.stringify(body);
@@ -248,6 +250,24 @@ test('rejected acquires do not delay a reconnection', async (t) => {
   // The node that is down does not take all tokens, and pings earn none.
   const retries = sent.filter(({ key }) => key?.startsWith('rejected')).length;
   assert.ok(retries > 10 && retries <= 60 + 10, `${retries} retries`);
+});
+
+test('slow cluster gets few hedges, and fences nobody', async (t) => {
+  const { nodes, client, pass, run } = await start(t, 0);
+  const holders = Array.from({ length: 5 }, () => new Holder(client, { owner: 'o' }));
+  const leases = await run(Promise.all(holders.map((holder, i) => holder.acquire(String(i)))));
+  const signals = leases.map(({ signal }) => signal);
+  await pass(10);
+  for (const latencyMs of [2500, 4000]) {
+    nodes.latencyMs = latencyMs;
+    await pass(15);
+    const renewals = (await pass(60)).filter(({ path }) => path !== '/v1/ping').length;
+    const scheduled = 5 * 0.3 * 60; // each has an overlapping one too
+    assert.ok(renewals <= 2 * scheduled + 60, `${renewals} renewals at ${latencyMs} ms`);
+  }
+  assert.ok(!signals.some(({ aborted }) => aborted));
+  holders.forEach((holder) => holder.close());
+  await pass(5); // leaves no timer to the next test
 });
 
 test('client that only reads keeps no connections', async (t) => {

@@ -30,7 +30,7 @@ MAX_OPEN_ATTEMPTS = 8
 # the caller would not know whether it was applied.
 MIN_ATTEMPT = 0.05
 # A session renewal "lingers": the leader delays it so that several can share a log entry. That is
-# no sign of a slow node, so it is hedged later.
+# no sign of a slow node, so it is hedged later, and its latency is measured separately.
 MIN_LINGERING_HEDGE_DELAY = 0.5
 
 Task = asyncio.Task[Response | LeaseError]
@@ -102,6 +102,7 @@ class Call:
         self._transport = transport
         self._endpoints = transport.endpoints
         self._request = request
+        self._hedges = transport.lingering_hedges if request.lingers else transport.hedges
         self._began = now()
         self._end = self._began + timeout
         self._next_attempt_at = self._began
@@ -212,11 +213,13 @@ class Call:
         self._open_attempts[task] = Attempt(url, now(), paid)
 
     def _hedge_delay(self) -> float:
-        delay = self._transport.hedges.delay
+        delay = self._hedges.delay
         if self._request.lingers:
             delay = max(MIN_LINGERING_HEDGE_DELAY, delay)
-        delay = min(delay, (self._end - now()) / 3)  # leave most of the time for further attempts
-        return max(MIN_ATTEMPT, delay)
+        limit = (self._end - now()) / 3  # leave most of the time for further attempts
+        if self._request.renewal:  # but do not hedge every renewal of a slow cluster
+            limit = max(limit, 1.25 * self._hedges.latency)
+        return max(MIN_ATTEMPT, min(delay, limit))
 
     def _report_overdue(self, delay: float) -> None:
         """Marks the endpoints of slow attempts as failed, so that other calls avoid them too."""
@@ -264,8 +267,7 @@ class Call:
 
     def _measure(self, winner: Attempt) -> None:
         """Records the winner's latency, and marks the endpoints that it has overtaken as silent."""
-        if not self._request.lingers:
-            self._transport.hedges.observe(now() - winner.began)
+        self._hedges.observe(now() - winner.began)
         for attempt in self._open_attempts.values():
             if attempt.began < winner.began and attempt.url != winner.url:
                 self._endpoints.silent.add(attempt.url)

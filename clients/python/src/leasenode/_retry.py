@@ -40,6 +40,10 @@ class Hedges:
         self._deviation = 0.0
 
     @property
+    def latency(self) -> float:
+        return self._latency or 0
+
+    @property
     def delay(self) -> float:
         if self._latency is None:
             return FIRST_HEDGE_DELAY

@@ -78,6 +78,7 @@ class Transport:
     def __post_init__(self) -> None:
         self.budget = Budget()
         self.hedges = Hedges()  # decides when a slow attempt gets a second one in parallel
+        self.lingering_hedges = Hedges()  # the same, for requests that the leader may delay
         self._queues: weakref.WeakValueDictionary[str, KeyQueue] = weakref.WeakValueDictionary()
         self.connections = Connections()
         self.runtime.resources.push_async_callback(self.connections.close)
