@@ -75,6 +75,7 @@ class Pool:
             raise OSError("refused")
         if not idle:
             idle.append(SimpleNamespace(node=node, dropped=False, closed=asyncio.Event()))
+            idle[0].partitioned = False  # a load balancer has led to a node that cannot serve
             self.connections = [c for c in self.connections if not c.closed.is_set()] + idle
             self.test.connections += idle
         connection = idle[-1]
@@ -90,7 +91,8 @@ class Pool:
     async def respond(self, connection, path, body):
         latency = 0 if path == "ping" else self.test.latency
         await self.delay(connection, latency + body.get("wait_ms", 10) / 1000)
-        reply = serve(path, body)
+        reply = failure("UNAVAILABLE") if connection.partitioned else serve(path, body)
+        connection.path = path
         chunks = [MESSAGE] if path == "watch" else [b"", json.dumps(reply).encode()]
 
         async def readany():
@@ -99,7 +101,7 @@ class Pool:
             await self.delay(connection, 4)
             return MESSAGE
 
-        status = 409 if "error" in reply else 200
+        status = 503 if connection.partitioned else 409 if "error" in reply else 200
         return SimpleNamespace(status=status, headers={}, content=SimpleNamespace(readany=readany))
 
     async def delay(self, connection, seconds):
@@ -281,6 +283,22 @@ class BudgetTest(VirtualTime):
                 scheduled = 5 * 0.3 * 60  # each has an overlapping one too
                 self.assertLessEqual(renewals, 2 * scheduled + 60)
             self.assertFalse(any(stop.done for stop in stops))
+
+        self.run_loop(main())
+
+    def test_renewals_leave_a_partitioned_node_behind_a_load_balancer(self):
+        """The reads have other connections, and keep showing that the address works."""
+
+        async def main():
+            self.transport.endpoints = Endpoints("a", lambda _: None)
+            await self.start(1)
+            stop = self.grants[0].stop
+            for connection in self.connections:
+                connection.partitioned = getattr(connection, "path", "") == "renew-session"
+            for _ in range(100):
+                await Call(self.transport, Request("lease"), 10).run()
+                await asyncio.sleep(0.1)
+            self.assertFalse(stop.done)
 
         self.run_loop(main())
 

@@ -2,6 +2,7 @@ import { Health } from './health.js';
 
 /** Multiplied by the number of configured endpoints, this gives `redialMs`: 1.5 s for three. */
 const redialIntervalMs = 500;
+const minRedialIntervalMs = 250;
 const maxRedialIntervalMs = 4000;
 /** Limits the discovered members. It exceeds the size of any cluster. */
 const maxMembers = 32;
@@ -33,6 +34,8 @@ export class Endpoints {
   #members = new Map<string, string>();
   /** The discovered members that were added to `#order`, and have not served an attempt yet. */
   readonly #onTrial = new Set<string>();
+  /** Since when renewals have needed retries, and when the next may use a new connection. */
+  #renewalRedial: { since: number; dueAt: number } | undefined;
 
   constructor(endpoints: readonly string[]) {
     this.configured = [...new Set(endpoints)];
@@ -137,6 +140,28 @@ export class Endpoints {
     }
     health.redialAt = performance.now() + Math.min(health.unhealthyMs, maxRedialIntervalMs);
     return true;
+  }
+
+  /**
+   * Like `takeRedial`, for a renewal of a client that has few other addresses to try. Renewals have
+   * their own connection, so other requests may succeed while they keep failing.
+   */
+  takeRenewalRedial(url: string): boolean {
+    if (this.configured.length >= 3 || [...this.#members.values()].includes(url)) {
+      return false;
+    }
+    const now = performance.now();
+    this.#renewalRedial ??= { since: now, dueAt: now + minRedialIntervalMs };
+    if (now < this.#renewalRedial.dueAt) {
+      return false;
+    }
+    const intervalMs = Math.max(minRedialIntervalMs, (now - this.#renewalRedial.since) / 2);
+    this.#renewalRedial.dueAt = now + Math.min(intervalMs, maxRedialIntervalMs);
+    return true;
+  }
+
+  renewed(): void {
+    this.#renewalRedial = undefined;
   }
 
   #healthOf(url: string): Health {

@@ -140,6 +140,9 @@ export class Transport {
       const body = await unlessAborted(bodyOf(response), signal);
       verify();
       this.upkeep.stayConnected ||= request.renewal || request.path === '/v1/acquire';
+      if (request.renewal) {
+        this.endpoints.renewed();
+      }
       return request.read(body, sentAt);
     } catch (error) {
       throw this.#describesOutcome(error, signal) ? error : noResponseError(request, node, error);
@@ -297,11 +300,15 @@ export class Transport {
     }
   }
 
-  #chooseConnection(node: string, request: { fresh?: boolean; paid?: boolean }): ConnectionKind {
+  #chooseConnection(node: string, request: Omit<Request<never>, 'read'>): ConnectionKind {
     if (request.fresh) {
       return 'requested';
     }
-    const redial = request.paid && this.endpoints.takeRedial(node);
+    if (!request.paid) {
+      return 'pooled';
+    }
+    const forRenewal = request.renewal && this.endpoints.takeRenewalRedial(node);
+    const redial = forRenewal || this.endpoints.takeRedial(node);
     return redial ? 'redialed' : 'pooled';
   }
 

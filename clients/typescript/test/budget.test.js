@@ -87,6 +87,13 @@ class Nodes {
     }
   }
 
+  /** Makes the renewals' connections lead to a node that cannot serve, like a load balancer. */
+  partitionRenewals() {
+    for (const connection of this.#connections) {
+      connection.partitioned = String(connection.pool).includes('true');
+    }
+  }
+
   #pool({ replacedAt }, node, renewal) {
     const name = `${node} ${renewal} ${replacedAt}`;
     return [...this.#connections].filter(({ pool }) => pool === name);
@@ -122,7 +129,8 @@ class Nodes {
       const body = { getReader: () => ({ read, cancel: async () => {} }) };
       return whenAlive({ ok: true, headers: new Headers(), body });
     }
-    const body = await whenAlive(serve(path, request, path === '/v1/ping' ? 0 : this.latencyMs));
+    const served = await whenAlive(serve(path, request, path === '/v1/ping' ? 0 : this.latencyMs));
+    const body = connection.partitioned ? failure('UNAVAILABLE') : served;
     init.signal.removeEventListener('abort', reset);
     connection.reset = undefined;
     const text = async () => JSON.stringify(body);
@@ -131,9 +139,9 @@ class Nodes {
 }
 
 /** Starts a client with that many leases and waiters, and a watch, and lets it settle. */
-async function start(t, size) {
+async function start(t, size, options) {
   const nodes = new Nodes(t);
-  const { client, run } = simulate(t);
+  const { client, run } = simulate(t, undefined, options);
   const holder = new Holder(client, { owner: 'o' });
   const stop = new AbortController();
   t.after(() => {
@@ -268,6 +276,17 @@ test('slow cluster gets few hedges, and fences nobody', async (t) => {
   assert.ok(!signals.some(({ aborted }) => aborted));
   holders.forEach((holder) => holder.close());
   await pass(5); // leaves no timer to the next test
+});
+
+// The reads have other connections, and keep showing that the address works.
+test('renewals leave a partitioned node behind a load balancer', async (t) => {
+  const { nodes, client, leases, run } = await start(t, 1, { nodes: ['a'] });
+  const { signal } = leases[0];
+  nodes.partitionRenewals();
+  for (let i = 0; i < 100; i++) {
+    await run(client.get('k').then(() => sleep(100)));
+  }
+  assert.ok(!signal.aborted);
 });
 
 test('client that only reads keeps no connections', async (t) => {

@@ -22,7 +22,7 @@ const flush = () => new Promise(setImmediate);
  * `respond(n, attempt)` plays the nodes: it gets each request with its number, from 0, and returns
  * the body of the response. `attempts` and `warnings` collect what the client has sent and logged.
  */
-export function simulate(t, respond, options) {
+export function simulate(t, respond, { nodes = ['a', 'b', 'c'], ...options } = {}) {
   let now = 0;
   t.mock.timers.enable({ apis: ['setTimeout', 'setInterval'] });
   performance.now = () => now;
@@ -32,7 +32,8 @@ export function simulate(t, respond, options) {
   seedRandom(t);
   const attempts = [];
   const warnings = [];
-  const client = new Client(['http://a', 'http://b', 'http://c'], {
+  const endpoints = nodes.map((node) => `http://${node}`);
+  const client = new Client(endpoints, {
     ...options,
     clock: () => now,
     onWarning: (message) => warnings.push(message),

@@ -207,10 +207,14 @@ class Call:
         if not url:
             return
         # If url is busy, no endpoint has responded, so the pooled connections may be dead.
-        fresh = url in self._busy_urls() or (paid and self._endpoints.take_redial(url))
+        fresh = url in self._busy_urls() or (paid and self._take_redial(url))
         self._tried_at[url] = now()
         task = asyncio.create_task(self._transport.send(url, self._request, fresh=fresh))
         self._open_attempts[task] = Attempt(url, now(), paid)
+
+    def _take_redial(self, url: str) -> bool:
+        for_renewal = self._request.renewal and self._endpoints.take_renewal_redial(url)
+        return for_renewal or self._endpoints.take_redial(url)
 
     def _hedge_delay(self) -> float:
         delay = self._hedges.delay

@@ -17,6 +17,7 @@ MIN_HEDGE_DELAY = 0.1
 MAX_HEDGE_DELAY = 5.0
 
 REDIAL_PER_ENDPOINT = 0.5  # see Endpoints.redial
+MIN_REDIAL_INTERVAL = 0.25
 MAX_REDIAL_INTERVAL = 4.0
 FIRST_OUTAGE_WARNING = 5.0
 MAX_WARNING_INTERVAL = 600.0
@@ -86,6 +87,8 @@ class Endpoints:
         self.silent: set[str] = set()
         self._failing_since: dict[str, float] = {}
         self._redial_at: dict[str, float] = {}
+        # Since when renewals have needed retries, and when the next may use a new connection.
+        self._renewal_redial: tuple[float, float] | None = None
 
         self._warn = warn
         self._warn_of = {
@@ -119,6 +122,23 @@ class Endpoints:
             return False
         self._redial_at[url] = now() + min(failing_for, MAX_REDIAL_INTERVAL)
         return True
+
+    def take_renewal_redial(self, url: str) -> bool:
+        """Like take_redial, for a renewal of a client that has few other addresses to try.
+
+        Renewals have their own connection, so other requests may succeed while they keep failing.
+        """
+        if len(self._given) >= 3 or url in self.members.values():
+            return False
+        since, due_at = self._renewal_redial or (now(), now() + MIN_REDIAL_INTERVAL)
+        is_due = now() >= due_at
+        if is_due:
+            due_at = now() + min(max(MIN_REDIAL_INTERVAL, (now() - since) / 2), MAX_REDIAL_INTERVAL)
+        self._renewal_redial = since, due_at
+        return is_due
+
+    def renewed(self) -> None:
+        self._renewal_redial = None
 
     def served(self, url: str) -> None:
         """Makes url the preferred endpoint, and ends any outage."""

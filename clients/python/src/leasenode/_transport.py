@@ -158,6 +158,8 @@ class Transport:
             return error
         self.endpoints.served(url)
         self.upkeep.served(url)
+        if request.renewal:
+            self.endpoints.renewed()
         return response
 
     def _note_error(self, url: str, error: LeaseError) -> None:
