@@ -302,6 +302,15 @@ class BudgetTest(VirtualTime):
 
         self.run_loop(main())
 
+    def test_short_call_survives_dropped_connections(self):
+        async def main():
+            await self.start(1)
+            for connection in self.connections:
+                connection.dropped = True
+            await Call(self.transport, Request("lease"), 1).run()
+
+        self.run_loop(main())
+
     def test_client_that_only_reads_keeps_no_connections(self):
         async def main():
             await Call(self.transport, Request("lease"), 10).run()

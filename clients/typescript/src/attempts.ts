@@ -21,13 +21,17 @@ export interface Attempt {
  */
 export class Attempts {
   readonly #transport: Transport;
+  readonly #began = performance.now();
+  /** After that, there is no time to try every pooled connection, all of which may be dead. */
+  readonly #patienceMs: number;
   /** The open attempts, each with a promise that resolves when its outcome has been handled. */
   readonly #open = new Map<Attempt, Promise<void>>();
   /** When each endpoint was last tried. */
   readonly #triedAt = new Map<string, number>();
 
-  constructor(transport: Transport) {
+  constructor(transport: Transport, timeoutMs: number) {
     this.#transport = transport;
+    this.#patienceMs = timeoutMs / 4;
   }
 
   get open(): Iterable<Attempt> {
@@ -65,8 +69,11 @@ export class Attempts {
       .map(({ node }) => node);
   }
 
-  isBusy(node: string): boolean {
-    return this.#busyNodes.includes(node);
+  /** Whether to use a new connection. If `node` is busy, no endpoint has responded. */
+  distrustsPool(node: string): boolean {
+    const busy = this.#busyNodes;
+    const isLate = performance.now() - this.#began >= this.#patienceMs;
+    return busy.includes(node) || (busy.length > 0 && isLate);
   }
 
   /** Returns the endpoint that was tried least recently, or undefined if all are busy. */
@@ -89,12 +96,12 @@ export class Attempts {
   }
 
   #isAvailable(node: string, hedgeDelayMs: number): boolean {
-    if (!this.isBusy(node)) {
+    if (!this.#busyNodes.includes(node)) {
       return true;
     }
     // A busy endpoint gets another attempt after a while. With HTTP/1.1, the new attempt needs its
     // own connection, which behind a load balancer may reach another node.
-    const redialMs = Math.max(this.#transport.endpoints.redialMs, hedgeDelayMs);
-    return performance.now() - this.#triedAt.get(node)! >= redialMs;
+    const redialMs = Math.min(this.#transport.endpoints.redialMs, this.#patienceMs);
+    return performance.now() - this.#triedAt.get(node)! >= Math.max(redialMs, hedgeDelayMs);
   }
 }

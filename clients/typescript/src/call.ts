@@ -49,7 +49,7 @@ export class Call<T> {
     this.#transport = transport;
     this.#request = request;
     this.#callerLimit = limit;
-    this.#attempts = new Attempts(transport);
+    this.#attempts = new Attempts(transport, limit.leftMs);
     this.#outcome = new CallOutcome(transport, request);
     // Report within a third of the limit, so that a slow renewal is logged before its lease ends.
     this.#reportIntervalMs = Math.min(maxReportMs, Math.max(minAttemptMs, limit.leftMs / 3));
@@ -158,8 +158,7 @@ export class Call<T> {
   /** Sends an attempt, and plans a hedge. */
   #start(node: string, { paid }: { paid: boolean }): void {
     const attempt = { node, began: performance.now(), paid };
-    // If `node` is busy, no endpoint has responded, so the pooled connections may be dead.
-    const request = { ...this.#request, paid, fresh: this.#attempts.isBusy(node) };
+    const request = { ...this.#request, paid, fresh: this.#attempts.distrustsPool(node) };
     const response = this.#transport.send(node, request, this.#attemptsLimit.signal);
     const handled = response.then(
       (value) => this.#onSuccess(attempt, value),

@@ -289,6 +289,12 @@ test('renewals leave a partitioned node behind a load balancer', async (t) => {
   assert.ok(!signal.aborted);
 });
 
+test('short call survives dropped connections', async (t) => {
+  const { nodes, client, run } = await start(t, 1);
+  nodes.drop();
+  await run(client.get('k', { timeoutMs: 1000 }));
+});
+
 test('client that only reads keeps no connections', async (t) => {
   const nodes = new Nodes(t);
   const { client, run } = simulate(t);

@@ -105,6 +105,8 @@ class Call:
         self._hedges = transport.lingering_hedges if request.lingers else transport.hedges
         self._began = now()
         self._end = self._began + timeout
+        # From then on, there is no time to try every pooled connection, all of which may be dead.
+        self._hurry_at = self._began + timeout / 4
         self._next_attempt_at = self._began
         self._open_attempts: dict[Task, Attempt] = {}
         self._tried_at: dict[str, float] = {}  # by endpoint
@@ -207,7 +209,9 @@ class Call:
         if not url:
             return
         # If url is busy, no endpoint has responded, so the pooled connections may be dead.
-        fresh = url in self._busy_urls() or (paid and self._take_redial(url))
+        busy = self._busy_urls()
+        distrusts_pool = url in busy or (bool(busy) and now() >= self._hurry_at)
+        fresh = distrusts_pool or (paid and self._take_redial(url))
         self._tried_at[url] = now()
         task = asyncio.create_task(self._transport.send(url, self._request, fresh=fresh))
         self._open_attempts[task] = Attempt(url, now(), paid)
@@ -253,6 +257,7 @@ class Call:
         if out_of_time or len(self._open_attempts) >= MAX_OPEN_ATTEMPTS:
             return None
         redial_after = self._endpoints.redial  # half a second for each endpoint
+        busy_for = min(redial_after, self._hurry_at - self._began)
         busy = self._busy_urls()
         # Silent endpoints come last, but only early in the call. If it takes longer, one of them
         # may be the only endpoint that works.
@@ -265,7 +270,7 @@ class Call:
         for url in sorted(self._endpoints.order, key=rank):
             # A busy endpoint gets another attempt after a while. It may be a load balancer, through
             # which a new connection reaches another node.
-            if url not in busy or now() - self._tried_at[url] >= redial_after:
+            if url not in busy or now() - self._tried_at[url] >= busy_for:
                 return url
         return None
 
