@@ -311,6 +311,21 @@ class BudgetTest(VirtualTime):
 
         self.run_loop(main())
 
+    def test_release_stays_unknown_if_its_next_call_is_not_applied(self):
+        async def main():
+            core = Core(self.transport, {"owner": "o"}, 60)
+            grant = await self.acquire(core, "k")
+            errors = [
+                LeaseError("OUTCOME_UNKNOWN", ""),
+                LeaseError("EXHAUSTED", "", {"retry_after_ms": "100"}),
+                LeaseError("FORBIDDEN", ""),
+            ]
+            self.transport.send = mock.AsyncMock(side_effect=lambda *_, fresh: errors.pop(0))
+            with self.assertRaisesRegex(LeaseError, "^OUTCOME_UNKNOWN.*FORBIDDEN"):
+                await core.release(grant)
+
+        self.run_loop(main())
+
     def test_client_that_only_reads_keeps_no_connections(self):
         async def main():
             await Call(self.transport, Request("lease"), 10).run()

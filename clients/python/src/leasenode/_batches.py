@@ -103,6 +103,7 @@ async def release_batch(
     """
     body = {"releases": [release_item(grant) for grant in batch]}
     request = Request("release-batch", body, parse=batch_parser(len(batch)), cause=cause)
+    request.maybe_applied = bool(cause and cause.reason == "OUTCOME_UNKNOWN")
     response = await Call(transport, request, end - now()).run()
 
     error = None
