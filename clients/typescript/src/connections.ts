@@ -30,6 +30,8 @@ const slowResponseMs = 100;
 export class Connections {
   /** When the pools were last replaced. */
   replacedAt = -Infinity;
+  /** The open DNS lookups of background requests. Each keeps Node.js running until it ends. */
+  backgroundLookups = 0;
   /** When a pooled connection last delivered a slow response, and so proved to be alive. */
   #slowResponseAt = -Infinity;
   /** The start time of each long read in progress, by its timeout. */
@@ -93,8 +95,9 @@ export class Connections {
     const agent = fresh ? new http.Agent({ secureContext }) : pooledAgent;
 
     const { method, headers, body, signal } = init;
+    const lookup = background ? this.#lookUpInBackground : undefined;
     const [stream, head] = await new Promise<[ReadableStream, ResponseInit]>((resolve, reject) => {
-      const request = http.request(url, { method, headers, signal, agent }, (message) => {
+      const request = http.request(url, { method, headers, signal, agent, lookup }, (message) => {
         resolve([bodyStream(message), { status: message.statusCode, headers: message.headers }]);
       });
       request.on('error', (cause) => reject(new TypeError('fetch failed', { cause })));
@@ -105,6 +108,18 @@ export class Connections {
     });
     return new Response(stream, head);
   }
+
+  readonly #lookUpInBackground = (
+    host: string,
+    options: object,
+    done: (...result: unknown[]) => void,
+  ): void => {
+    this.backgroundLookups++;
+    builtin('node:dns')!.lookup(host, options, (...result) => {
+      this.backgroundLookups--;
+      done(...result);
+    });
+  };
 
   /** Returns the named pool, which it replaces if the certificates have changed. */
   #pooledAgent(

@@ -40,6 +40,7 @@ interface Modules {
     };
   };
   'node:crypto': { X509Certificate: new (pem: string) => object };
+  'node:dns': { lookup(host: string, options: object, done: (...result: unknown[]) => void): void };
   'node:fs': {
     promises: { readFile(path: string, encoding: 'utf8'): Promise<string> };
     readFileSync(path: string, encoding: 'utf8'): string;

@@ -79,7 +79,8 @@ export class Upkeep {
         void this.#discover(endpoints.current);
       }
     }
-    if (this.stayConnected && connections.pooled) {
+    // If lookups overlapped while DNS is down, the process could never exit.
+    if (this.stayConnected && connections.pooled && connections.backgroundLookups === 0) {
       const nodes = endpoints.known.filter((url) => !this.#connecting.has(url));
       // Start anywhere, or a node that stays down could take the only token of every pass.
       const first = Math.floor(Math.random() * nodes.length);

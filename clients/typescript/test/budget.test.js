@@ -1,10 +1,12 @@
 // Counts a client's requests and dials through failures, in simulated time.
 
 import assert from 'node:assert/strict';
+import dns from 'node:dns';
 import test from 'node:test';
 import { Holder } from 'leasenode';
 import { Connections } from '../dist/cjs/connections.js';
 import { Limit } from '../dist/cjs/limit.js';
+import { Transport } from '../dist/cjs/transport.js';
 import { simulate } from './simulate.js';
 
 const sleep = (ms) =>
@@ -293,6 +295,25 @@ test('short call survives dropped connections', async (t) => {
   const { nodes, client, run } = await start(t, 1);
   nodes.drop();
   await run(client.get('k', { timeoutMs: 1000 }));
+});
+
+// A DNS lookup cannot be canceled, and keeps Node.js running. So lookups must not overlap.
+test('client starts no lookups in the background while one hangs', async (t) => {
+  const lookup = t.mock.method(dns, 'lookup', () => {});
+  t.mock.method(AbortSignal, 'timeout', (ms) => new Limit(ms).signal); // in simulated time
+  const { run } = simulate(t, never, { fixedEndpoints: true });
+  const connections = new Connections(undefined);
+  const options = { connections, token: () => '', fixedEndpoints: true, identity: {} };
+  const transport = new Transport(['http://a', 'http://b'], options);
+  transport.upkeep.stayConnected = true;
+  await run(sleep(30_000));
+  assert.equal(lookup.mock.callCount(), 2);
+
+  lookup.mock.calls.forEach((call) => call.arguments.at(-1)(new Error('timeout')));
+  await run(sleep(5000));
+  assert.equal(lookup.mock.callCount(), 4);
+  transport.upkeep.stayConnected = false;
+  await run(sleep(15_000)); // leaves no timer to the next test
 });
 
 test('client that only reads keeps no connections', async (t) => {
