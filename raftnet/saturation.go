@@ -94,7 +94,8 @@ func (a *loadAverage) addDemand(d demand) {
 
 // addProbe records the delay of a probe that has just ended.
 func (a *loadAverage) addProbe(delay time.Duration) {
-	a.delay = max(a.delay, float64(min(delay, maxDelay)))
+	credible := min(maxDelay, maxHiccup+2*time.Duration(a.delay)) // one pause must not delay a later failover much
+	a.delay = max(a.delay, float64(min(delay, credible)))
 	a.addLateTime(delay, a.shareOf(a.recurring))
 }
 

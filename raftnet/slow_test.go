@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/raftnet"
 )
@@ -81,6 +82,20 @@ func TestCommittingLeaderIsNotDeposedForLatePings(t *testing.T) {
 		c.awaitFailover(l, afterSilence)
 		pings.delay.Store(0)
 		time.Sleep(time.Second)
+	})
+}
+
+// One long delay is a pause of the process. It must not earn the leader the time that a lasting lack of CPU does.
+func TestLeaderThatFreezesAfterAPauseIsDeposedSoon(t *testing.T) {
+	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
+		l.cpuDelay.Store(int64(time.Second))
+		require.NoError(t, l.Tick(t.Context())) // starts a probe
+		time.Sleep(100 * time.Millisecond)
+		l.cpuDelay.Store(0)
+		time.Sleep(1100 * time.Millisecond)
+		require.NotZero(t, l.Health().CPUDelay)
+		c.isolate(l)
+		c.awaitFailover(l, time.Second)
 	})
 }
 
