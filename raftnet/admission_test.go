@@ -160,6 +160,20 @@ func TestLateLeaderRejectsOnlyIfItsLoadRecurs(t *testing.T) {
 	}
 }
 
+// A renewal succeeds even if it cannot attach its lease to the session that it names. It then recurs.
+func TestLateLeaderCountsRenewalsThatDoNotAttach(t *testing.T) {
+	withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
+		l.mustDo(t, acquire("k", "holder", sessionTTL))
+		l.cpuDelay.Store(int64(50 * time.Millisecond))
+		const unknownSession = 7
+		for range 100 {
+			l.mustDo(t, attach(unknownSession))
+			time.Sleep(20 * time.Millisecond)
+		}
+		l.wantRejected(t, "new")
+	})
+}
+
 // proposeLate proposes mutations five times, each a second after they arrived.
 func (m *member) proposeLate(t *testing.T, mutations ...lease.Mutation) {
 	t.Helper()

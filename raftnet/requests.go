@@ -48,7 +48,11 @@ func (n *Node) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease
 	}
 	requests, recurring := weigh(mutations)
 	n.load.count(ctx, requests, recurring)
-	return n.proposer.propose(ctx, c)
+	outcomes, err := n.proposer.propose(ctx, c)
+	if refused := refusedAttachments(mutations, outcomes); refused > 0 {
+		n.load.count(ctx, 0, refused) // they recur after all
+	}
+	return outcomes, err
 }
 
 // ReleaseTo commits the release m. In the same entry, it grants the key to the owner named recipient, ahead of other

@@ -58,6 +58,17 @@ func weigh(mutations []lease.Mutation) (requests, recurring int) {
 	return requests + recurring, recurring
 }
 
+// refusedAttachments counts the renewals that have succeeded without attaching their lease to the session they name.
+func refusedAttachments(mutations []lease.Mutation, outcomes []lease.Outcome) (refused int) {
+	for i := range outcomes {
+		m, o := &mutations[i], &outcomes[i]
+		if m.Op == lease.OpRenew && m.Session != 0 && o.Err == nil && o.Result.Record.Session != m.Session {
+			refused++
+		}
+	}
+	return refused
+}
+
 func allHaveOp(mutations []lease.Mutation, op lease.Op) bool {
 	return !slices.ContainsFunc(mutations, func(m lease.Mutation) bool { return m.Op != op })
 }
