@@ -43,6 +43,7 @@ type conns struct {
 	hedges        hedgePolicy // for ordinary calls
 	batchHedges   hedgePolicy // for batches of renewals
 	sessionHedges hedgePolicy // for sessions
+	pollHedges    hedgePolicy // for polls, whose latency counts from the end of their length
 
 	lifetime   context.Context // ends with close
 	end        context.CancelFunc

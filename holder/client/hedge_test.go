@@ -323,3 +323,23 @@ func TestOwnersRecoverSoonAfterStall(t *testing.T) {
 		}
 	}
 }
+
+// A waiter makes no other calls, so only its polls can show that the cluster is fast again.
+func TestWaiterForgetsOneSlowResponse(t *testing.T) {
+	withWarmClient(t, func(t *testing.T, nodes []*backend, c *client.Client) {
+		mustAcquire(t, c, lease.AcquireRequest{Key: "k", Owner: "holder", TTL: time.Hour})
+		ctx, all := inBackground(t)
+		all.Go(func() {
+			_, _ = c.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "waiter", TTL: ttl, Wait: lease.MaxWait})
+		})
+		delayResponses(8*time.Second, nodes[0])
+		time.Sleep(10 * time.Second)
+		delayResponses(0, nodes[0])
+		time.Sleep(time.Minute)
+
+		delayResponses(time.Hour, nodes[0])
+		before := totalCalls(nodes[1:])
+		time.Sleep(2*lease.MaxPollFor(ttl) + time.Second)
+		assert.Greater(t, totalCalls(nodes[1:]), before, "polls of other nodes")
+	})
+}

@@ -77,34 +77,28 @@ func (w *wait) runPoll(ctx context.Context, p poll, request *leasepb.AcquireRequ
 	leaseService := leasepb.NewLeaseServiceClient(conns.pinned(p.conn.via)) // pinned requests name the expected cluster
 	e.resp, e.grpcErr = leaseService.Acquire(pollCtx, request)
 	wasOverdue := stopOverdueTimer()
-	if wasOverdue {
-		w.deliverLateResult(ctx, e)
-		return
+	served := !retry.Unserved(wire.FromCall(e.grpcErr, wire.Mutates)) // with a grant or a rejection
+	if served {
+		conns.pollHedges.observe(max(0, time.Since(p.began)-p.length))
 	}
-	e.kind = pollEnded
-	w.recordAndDeliver(ctx, e)
-}
-
-// deliverLateResult delivers the second event of a poll that was overdue, and has now ended.
-func (w *wait) deliverLateResult(ctx context.Context, e pollEvent) {
-	if retry.Unserved(wire.FromCall(e.grpcErr, wire.Mutates)) { // neither a grant nor a rejection
+	switch {
+	case !wasOverdue:
+		e.kind = pollEnded
+		w.recordAndDeliver(ctx, e)
+	case served:
+		e.kind = pollServedLate
+		w.recordAndDeliver(ctx, e)
+	default:
 		e.kind = pollFailedLate
 		w.deliver(ctx, e) // the failure was recorded when the poll became overdue
-		return
 	}
-
-	// The node was only slow. Let later polls allow for its latency.
-	latency := time.Since(e.began) - e.length
-	w.client.conns.hedges.observe(latency)
-	e.kind = pollServedLate
-	w.recordAndDeliver(ctx, e)
 }
 
 // startOverdueTimer delivers pollOverdue if the response to p is late. If the timer has fired, stop() waits until that
 // event is delivered, so that the poll's events stay in order.
 func (w *wait) startOverdueTimer(ctx context.Context, p poll) (stop func() (fired bool)) {
 	delivered := make(chan struct{})
-	toleratedLatency := w.client.conns.hedges.delay(ctx, slowHedgeDelay) // based on recent responses
+	toleratedLatency := w.client.conns.pollHedges.delay(ctx, slowHedgeDelay) // based on recent responses
 	timer := time.AfterFunc(p.length+toleratedLatency, func() {
 		defer close(delivered)
 		w.client.conns.noteOverdue(p.conn.link)
