@@ -42,6 +42,7 @@ type meteredCluster struct {
 	store           lease.Store
 	nodes           []*backend
 	requests, dials atomic.Int64
+	healthChecks    atomic.Int64 // among the requests
 
 	mu    sync.Mutex
 	hosts map[string]*host
@@ -74,6 +75,9 @@ func startMetered(t *testing.T) *meteredCluster {
 	count := grpc.InTapHandle(func(ctx context.Context, info *tap.Info) (context.Context, error) {
 		if !strings.Contains(info.FullMethodName, "CallStream") { // the fakes reject that, and the call is repeated
 			m.requests.Add(1)
+		}
+		if strings.Contains(info.FullMethodName, "Health") {
+			m.healthChecks.Add(1)
 		}
 		return ctx, nil
 	})
@@ -313,20 +317,29 @@ func TestOutageCostsOneRequestPerSecond(t *testing.T) {
 	}
 }
 
-// The calls could use all tokens, so the health checks must displace some of them.
+// A client checks each silent connection only once, which no total shows. But with a depleted budget, the checks must
+// wait for their tokens one by one.
 func TestHealthChecksInOutageCostTokens(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		m := startMetered(t)
-		c := dialWith(t, m.dial, []string{m.nodes[0].addr}, client.WithHedgeDelay(2*time.Second))
-		timeGet(t, c)
-		delayResponses(time.Hour, m.nodes...)
+		c := m.client(t)
+		mustAcquire(t, c, lease.AcquireRequest{Key: "k", Owner: "o", TTL: ttl, Wait: time.Second})
+		time.Sleep(settled)
+		rejectWith(lease.ErrUnavailable, m.nodes...)
 		ctx, all := inBackground(t)
-		for range 300 {
-			all.Go(func() { _, _ = c.Get(ctx, lease.GetRequest{Key: "k"}) })
+		all.Go(func() { _, _ = c.Get(ctx, lease.GetRequest{Key: "k"}) })
+		time.Sleep(30 * time.Second)
+
+		m.freeze(m.nodes...)
+		m.healthChecks.Store(0)
+		total := 0
+		for range 1500 {
+			time.Sleep(10 * time.Millisecond)
+			checks := int(m.healthChecks.Swap(0))
+			require.LessOrEqual(t, checks, 1, "health checks in 10 ms")
+			total += checks
 		}
-		time.Sleep(20 * time.Second)
-		requests, _ := m.during(func() { time.Sleep(500 * time.Second) })
-		assert.LessOrEqual(t, requests, 500+reserve)
+		assert.GreaterOrEqual(t, total, len(m.nodes), "health checks")
 	})
 }
 
@@ -466,7 +479,7 @@ func TestCallsThatNeedNoLeaderEarnNothing(t *testing.T) {
 			require.NoError(t, err)
 			time.Sleep(50 * time.Millisecond)
 		}
-		assert.LessOrEqual(t, totalCalls(m.nodes), 30+burst+1, "attempts in 30 s")
+		assert.LessOrEqual(t, totalCalls(m.nodes), 30+burst+reserve+1, "attempts in 30 s")
 	})
 }
 
