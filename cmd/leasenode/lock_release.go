@@ -16,19 +16,16 @@ func (r *lockCall) release(ctx context.Context, l *holder.Lease) {
 		return
 	}
 	timeout := r.app.timeout
-	expiresWithin := r.ttl
 	if fence, ok := errors.AsType[*lease.FencedError](l.Check()); ok && fence.Reason != lease.ReasonLost {
-		// The holder has fenced the lease because its renewals failed, so only the margin is left until it expires.
-		// A release is not worth a long wait.
+		// The holder has fenced the lease because its renewals failed. A release is not worth a long wait.
 		timeout = min(timeout, r.grace())
-		expiresWithin = r.margin()
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	if err := l.Release(ctx); err != nil {
 		r.print("cannot release %q: %v; the lease expires within %s of cluster uptime",
-			l.Key(), err, roundedDuration(expiresWithin))
+			l.Key(), err, roundedDuration(r.ttl))
 		return
 	}
 	if r.atLeast > 0 {
