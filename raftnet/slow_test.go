@@ -99,6 +99,19 @@ func TestLeaderThatFreezesAfterAPauseIsDeposedSoon(t *testing.T) {
 	})
 }
 
+// A leader that is short of CPU waits for one during each write, so its disk looks slow. Its successor's would too.
+func TestLeaderThatIsShortOfCPUDoesNotBlameItsDisk(t *testing.T) {
+	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
+		term := l.Term()
+		l.cpuDelay.Store(int64(50 * time.Millisecond))
+		slowDisks(100*time.Millisecond, l)
+		for range 100 {
+			require.NoError(t, l.Tick(t.Context())) // a write, which also starts a probe
+		}
+		c.assertStillLeader(l, term)
+	})
+}
+
 // Only the leader's disk is slow. Within 10 s, writes must be fast again, after exactly one change of the leader.
 func TestSlowLeaderTransfersLeadershipOnce(t *testing.T) {
 	for _, delay := range []time.Duration{20 * time.Millisecond, time.Second, 3 * time.Second} {
