@@ -19,6 +19,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/proxy/internal/core"
+	"github.com/leasenode/leasenode/proxy/internal/keys"
 	"github.com/leasenode/leasenode/proxy/internal/pace"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
@@ -43,7 +44,8 @@ type Config struct {
 	// MetricsAddr is the address for /metrics, /livez and /readyz. Empty disables them.
 	MetricsAddr string
 
-	// Keys are the patterns that say where a request has its key, such as "/tenants/{key}/".
+	// Keys are the patterns that say where a request has its key, such as "/tenants/{key}/". With {secret} in place
+	// of {key}, the key is hashed, a response can create one, and SQLite and Callback must be empty.
 	Keys []string
 	// Keyless are the patterns of the requests that need no key, such as "/login".
 	Keyless []string
@@ -177,7 +179,7 @@ func (c *Config) now() time.Duration { return c.system.clock.Monotonic() }
 func spareKeys(capacity int) int { return (capacity-1)/10 + 1 }
 
 // validate returns a [*lease.InvalidError] for each invalid setting.
-func (c *Config) validate() error {
+func (c *Config) validate(rules *keys.Rules) error {
 	faults := []error{c.TLS.Validate("listen-tls-")}
 	require := func(valid bool, flag string, value any, limit string) {
 		if !valid {
@@ -197,6 +199,12 @@ func (c *Config) validate() error {
 	require(serviceIsSegment && c.Service != "replicas", "service", c.Service, `one path segment other than "replicas"`)
 	require(validCallback, "callback", c.Callback, "a path such as /leasenode")
 	require(c.Health == "" || isPath(c.Health), "health", c.Health, "a path such as /healthz")
+	if rules.Secret() {
+		require(c.SQLite == "", "sqlite", c.SQLite,
+			"omitted with {secret}, because a database outlasts a session and needs a name; put a name in {key}")
+		require(c.Callback == "", "callback", c.Callback,
+			"omitted with {secret}, because the proxy keeps only the hash of a key, which the application does not know")
+	}
 
 	require(c.TTL >= time.Second && c.TTL <= lease.MaxTTL, "ttl", c.TTL, "1s to 24h")
 	require(c.IdleTimeout >= 0, "idle-timeout", c.IdleTimeout, "0 or more")

@@ -55,11 +55,6 @@ func (p *proxy) pass(e *exchange) error {
 	e.buffers = &p.buffers
 	defer e.awaitReadAhead()
 	defer e.end(nil)
-	if e.hasKey() {
-		if err := e.instance.awaitStart(e.ctx, e.tenant(), e.request.originalKey); err != nil {
-			return err
-		}
-	}
 	err := p.forward(e.ctx, e.request, e)
 	if err == nil || errors.Is(err, tenantdb.ErrNotStored) { // the application is not at fault
 		return err
@@ -165,7 +160,16 @@ func (e *exchange) sendToApp(r *http.Request) (err error) {
 func (e *exchange) claimCreatedKeyLocked() error {
 	inst := e.instance
 	key, err := inst.rules.Named(e.appResponse)
-	if err != nil || key == "" || key == e.request.originalKey {
+	switch {
+	case err == nil && (key == "" || key == e.request.originalKey):
+		return nil
+	case !inst.rules.Secret():
+		inst.warnCreatedKey.Do(func() {
+			inst.Log.Warn("a response has another key than its request; " +
+				"if the application creates sessions, write {secret} instead of {key} in --key")
+		})
+		return nil
+	case err != nil:
 		return err
 	}
 	ctx, cancel := context.WithTimeout(e.ctx, inst.routeTimeout())
@@ -176,7 +180,7 @@ func (e *exchange) claimCreatedKeyLocked() error {
 	}
 	e.holdLocked(route)
 	route.Approve()
-	return inst.awaitStart(ctx, route.State, key)
+	return nil
 }
 
 // acceptsKey reports whether the response shows that the request's key was not invented. A response to OPTIONS does

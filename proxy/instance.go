@@ -51,6 +51,8 @@ type instance struct {
 
 	starting sync.Map // the set of *tenant whose start callback is in progress; see [instance.suspects]
 
+	warnCreatedKey sync.Once
+
 	tally tally // counts the keys, so that a shutdown can report those that it has lost
 
 	replica *ondemand.Replica[tenant] // acquires, moves and releases the keys

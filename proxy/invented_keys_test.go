@@ -107,15 +107,12 @@ func TestInventedKeyIsNotApprovedByAMove(t *testing.T) {
 }
 
 func TestSlowStartIsKeptForTheClientsRetry(t *testing.T) {
-	for _, pattern := range []string{"?plain={key}", "Hashed: {key}"} {
-		simulate(t, func(s *service) {
-			s.config.Keys = append(s.config.Keys, pattern)
-			s.config.Callback = "/hook"
-			a := s.start()
-			a.handle("start", func(http.ResponseWriter, *http.Request) { time.Sleep(40 * time.Second) })
-			require.Contains(s, a.get("/t/large/"), "503")
-			time.Sleep(30 * time.Second)
-			require.Equal(s, "200 r1", a.get("/t/large/"), pattern)
-		})
-	}
+	simulate(t, func(s *service) {
+		s.config.Callback = "/hook"
+		a := s.start()
+		a.handle("start", func(http.ResponseWriter, *http.Request) { time.Sleep(40 * time.Second) })
+		require.Contains(s, a.get("/t/large/"), "503")
+		time.Sleep(30 * time.Second)
+		require.Equal(s, "200 r1", a.get("/t/large/"))
+	})
 }

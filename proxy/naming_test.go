@@ -31,8 +31,8 @@ func (s *service) records(prefix string) []lease.Result {
 }
 
 func TestSecretKeyHasOneNameAndReachesOnlyTheApplication(t *testing.T) {
-	inEveryMode(t, func(s *service) {
-		s.config.Keys = []string{"Cookie: sid={key}", "Session: {key}", "?sid={key}"}
+	simulate(t, func(s *service) {
+		s.config.Keys = []string{"Cookie: sid={secret}", "Session: {secret}", "?sid={secret}"}
 		a, b := s.start(), s.start()
 		a.handle("login", func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Set-Cookie", "sid=top%2fsecret")
@@ -54,67 +54,50 @@ func TestSecretKeyHasOneNameAndReachesOnlyTheApplication(t *testing.T) {
 		seen += a.get("/public/login?other")
 		require.Contains(s, a.log.String(), secretName)
 		require.Contains(s, a.log.String(), "key_not_placed")
-		require.NotContains(s, fmt.Sprint(seen, a.log.String(), b.log.String(), a.get(":81/metrics"), s.records("")), "secret")
+		seen += fmt.Sprint(a.log.String(), b.log.String(), a.get(":81/metrics"), s.records(""))
+		require.NotRegexp(s, "top.{1,3}secret", seen)
 
 		require.NotContains(s, a.getWith("/key", "Session", secretName), "secret")
 		require.Len(s, s.records("tenants/"), 2, "the name is not a key of the same tenant")
 	})
 }
 
-// The key moves twice. The second replica gets no request for it, so its application never hears of it.
-func TestSecretKeyIsInTheCallbacksAfterAMove(t *testing.T) {
+func TestSecretKeyExcludesDatabasesAndCallbacks(t *testing.T) {
+	c := proxy.DefaultConfig()
+	c.Keys, c.SQLite, c.Callback = []string{"Session: {secret}"}, t.TempDir(), "/hook"
+	err := proxy.Run(t.Context(), nil, c)
+	require.Regexp(t, `sqlite is .* omitted with \{secret\}, because`, err)
+	require.Regexp(t, `callback is .* omitted with \{secret\}, because`, err)
+}
+
+func TestHeaderKeyStartsAfterAMoveWithoutARequest(t *testing.T) {
 	simulate(t, func(s *service) {
-		s.config.Keys = []string{"Session: {key}"}
+		s.config.Keys = []string{"Tenant: {key}"}
 		s.config.Callback = "/hook"
-		events := make(chan string, 100)
-		start := func() *replica {
-			r := s.start()
-			for _, action := range []string{"start", "use", "stop"} {
-				r.handle(action, func(_ http.ResponseWriter, request *http.Request) {
-					time.Sleep(100 * time.Millisecond)
-					events <- r.name + " " + action + " " + request.Header.Get("Leasenode-Key")
-				})
-			}
-			return r
-		}
-		a := start()
-		require.Equal(s, "200 r1", a.getWith("/use", "Session", "k"))
-		b := start()
+		a := s.start()
+		require.Equal(s, "200 r1", a.getWith("/", "Tenant", "acme"))
+		started := make(chan string, 1)
+		s.start().handle("start", func(_ http.ResponseWriter, r *http.Request) { started <- r.Header.Get("Leasenode-Key") })
 		require.NoError(s, a.stop())
-		require.Equal(s, 1, b.keys())
-		c := start()
-		require.NoError(s, b.stop())
-		require.Equal(s, "200 r3", c.getWith("/use", "Session", "k"))
-		require.NoError(s, c.stop())
-		for _, want := range []string{"r1 start k", "r1 use k", "r1 stop k", "r3 start k", "r3 use k", "r3 stop k"} {
-			require.Equal(s, want, <-events)
-		}
-		require.Empty(s, events)
+		require.Equal(s, "acme", <-started)
+		require.Len(s, s.records("tenants/acme"), 1)
 	})
 }
 
-func TestSecretKeyCanBeRefusedOrFailToStart(t *testing.T) {
+func TestResponseCreatesNoName(t *testing.T) {
 	simulate(t, func(s *service) {
-		s.config.Keys = []string{"Session: {key}"}
-		s.config.Callback = "/hook"
+		s.config.Keys = []string{"Tenant: {key}"}
 		a := s.start()
-		a.handle("start", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusGone) })
-		a.handle("stop", func(http.ResponseWriter, *http.Request) { s.Error("a key that has not started was stopped") })
-		for i := range 10 {
-			require.Contains(s, a.getWith("/", "Session", fmt.Sprint(i/2)), "410 leasenode proxy")
-		}
-		require.Contains(s, a.get(":81/metrics"), "leasenode_replica_accepting 1")
-
-		a.handlers.Delete("stop")
-		a.handle("start", func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
-		require.Regexp(s, "^503 .*failed to start", a.getWith("/", "Session", "top/secret"))
-		require.Len(s, s.records("replicas/tenants/quarantine/"+secretName), 1)
-		require.NotContains(s, a.log.String(), "secret")
+		a.handle("name", func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Tenant", "acme") })
+		require.Equal(s, "200 r1", a.get("/public/name"))
+		require.Empty(s, s.records("tenants/"))
+		require.Contains(s, a.log.String(), "write {secret}")
+		require.NotContains(s, a.log.String(), "acme")
 	})
 }
 
 func TestNamingOfAServiceCannotChange(t *testing.T) {
-	plain, hashed := []string{"/t/{key}/"}, []string{"/t/{key}/", "Cookie: sid={key}"}
+	plain, hashed := []string{"/t/{key}/"}, []string{"/t/{secret}/"}
 	for _, keys := range [][2][]string{{plain, hashed}, {hashed, plain}} {
 		simulate(t, func(s *service) {
 			s.config.Keys = keys[0]
@@ -137,7 +120,7 @@ func TestNamingThatIsReplacedStopsTheProxy(t *testing.T) {
 		a := s.start()
 		time.Sleep(time.Minute)
 		_, err := s.memory.Acquire(s.Context(),
-			lease.AcquireRequest{Key: "replicas/tenants/naming", Owner: "hashed", TTL: time.Second})
+			lease.AcquireRequest{Key: "replicas/tenants/naming", Owner: "{secret}", TTL: time.Second})
 		require.NoError(s, err)
 		time.Sleep(10 * time.Second)
 		require.ErrorContains(s, a.stop(), "--key would rename the tenants")
@@ -149,7 +132,7 @@ func TestNamingIsDecidedOnceOnASlowCluster(t *testing.T) {
 		cluster := leasetest.NewFaulty(s.memory)
 		cluster.FailAll(leasetest.Get, leasetest.Fault{DelayAfter: 4 * time.Second})
 		plain := s.config.Keys
-		s.config.Keys = []string{"Session: {key}"}
+		s.config.Keys = []string{"Session: {secret}"}
 		slow := s.launch(1, cluster)
 		time.Sleep(4100 * time.Millisecond) // it has read that there is no record
 		s.config.Keys = plain
@@ -157,18 +140,5 @@ func TestNamingIsDecidedOnceOnASlowCluster(t *testing.T) {
 		time.Sleep(15 * time.Second)
 		require.ErrorContains(s, slow.stop(), "rename")
 		require.True(s, first.ready())
-	})
-}
-
-// An access policy can allow "leasenode forget" for the tenants, but nothing under replicas/.
-func TestLeaseKeyIsFoundWithoutAccessToTheNaming(t *testing.T) {
-	simulate(t, func(s *service) {
-		s.config.Keys = []string{"Session: {key}"}
-		require.Equal(s, "200 r1", s.start().getWith("/", "Session", "top/secret"))
-		cluster := leasetest.NewFaulty(s.memory)
-		cluster.FailNext(leasetest.Get, leasetest.Fault{Err: &lease.ForbiddenError{}}) // the naming is read first
-		key, err := proxy.LeaseKey(s.Context(), cluster, "tenants/top%2Fsecret")
-		require.NoError(s, err)
-		require.Equal(s, "tenants/"+secretName, key)
 	})
 }

@@ -120,7 +120,7 @@ func Run(ctx context.Context, cluster ondemand.Store, c Config) error {
 
 func newProxy(cluster ondemand.Store, c *Config) (*proxy, error) {
 	rules, err := keys.Parse(keys.Config{Keys: c.Keys, Keyless: c.Keyless, Callback: c.Callback})
-	if err := errors.Join(err, c.validate()); err != nil {
+	if err := errors.Join(err, c.validate(rules)); err != nil {
 		return nil, err
 	}
 
@@ -195,7 +195,7 @@ func (p *proxy) listen(server *http.Server, limit func(net.Listener) net.Listene
 // leases in time.
 func (c *Config) clusterTimeout() time.Duration { return max(5*time.Second, c.TTL/2) }
 
-// awaitCluster waits until the cluster confirms the [naming], and reports whether it has. It retries during an
+// awaitCluster waits until the cluster has passed [proxy.checkNaming], and reports whether it has. It retries during an
 // outage. Any other error, such as a missing permission, ends the proxy.
 func (p *proxy) awaitCluster() bool {
 	for p.serving.Err() == nil {

@@ -35,7 +35,7 @@ func (r *replica) header(target, name string) string {
 // that has created a key must own it, and keep it even if a response of another replica names the key later.
 func TestCreatedKeyStaysWithItsCreator(t *testing.T) {
 	simulate(t, func(s *service) {
-		s.config.Keys = []string{"Session: {key}"}
+		s.config.Keys = []string{"Session: {secret}"}
 		s.config.NoBalance = true
 		a := s.start()
 		b := s.start()
@@ -60,7 +60,7 @@ func TestCreatedKeyStaysWithItsCreator(t *testing.T) {
 // the replica cannot acquire.
 func TestCreatedKeyIsRevealedOnlyUnderItsLease(t *testing.T) {
 	simulate(t, func(s *service) {
-		s.config.Keys = []string{"Session: {key}"}
+		s.config.Keys = []string{"Session: {secret}"}
 		a := s.start()
 		a.handle("answer", func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Session", rand.Text()) })
 		stream := a.begin("/public/answer?1m")

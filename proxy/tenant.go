@@ -23,8 +23,7 @@ var errShuttingDown = errors.New("the replica is shutting down, and no other has
 
 // tenant is what the proxy keeps for one epoch of a key.
 type tenant struct {
-	key          string             // without the service's prefix; it may be a hash
-	late         *lateStart         // nil unless the key is a hash, and there are callbacks
+	key          string             // without the service's prefix; a hash if the key is a secret
 	header       http.Header        // added to each of its requests and callbacks
 	database     *tenantdb.Database // nil without --sqlite
 	unknownToApp chan struct{}      // a request signals it if the application does not know the key (421)
@@ -59,9 +58,7 @@ func (inst *instance) openTenant(ctx context.Context, l *holder.Lease, t *tenant
 	if err := inst.openDatabase(ctx, l, t); err != nil {
 		return err
 	}
-	if inst.Callback != "" && inst.rules.Hashed() {
-		t.late = newLateStart()
-	} else if inst.Callback != "" {
+	if inst.Callback != "" {
 		if err := inst.startInApp(ctx, l, t); err != nil {
 			inst.closeDatabase(ctx, t)
 			return err
@@ -92,7 +89,7 @@ func (inst *instance) stopKey(_ context.Context, l *holder.Lease, t *tenant) err
 	unbind := context.AfterFunc(l.Context(), inst.noteFenceDuringStop)
 	defer unbind()
 
-	if inst.Callback != "" && t.startedInApp() {
+	if inst.Callback != "" {
 		inst.callStop(t) // the response confirms that the application has finished
 	} else {
 		inst.awaitGracePeriod(t)
@@ -125,10 +122,7 @@ func (inst *instance) noteFenceDuringStop() {
 
 // watchKey is the replica's Work hook, whose ctx ends when the key is stopping or fenced. It fails earlier if the
 // application has forgotten the key or the database has failed. The key must then start again, at a new epoch.
-func (inst *instance) watchKey(ctx context.Context, l *holder.Lease, t *tenant) error {
-	if err := inst.startLate(ctx, l, t); err != nil {
-		return err
-	}
+func (inst *instance) watchKey(ctx context.Context, _ *holder.Lease, t *tenant) error {
 	select {
 	case <-t.unknownToApp:
 		return errUnknownKey

@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"context"
-	"errors"
 
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
@@ -24,9 +23,6 @@ type (
 	Summary = tenantdb.Summary
 )
 
-// ErrNoData means that the store does not have a tenant.
-var ErrNoData = tenantdb.ErrNoData
-
 // ServiceOf returns the service in a key of the form SERVICE/KEY, or a [*lease.InvalidError].
 func ServiceOf(key string) (string, error) { return tenantdb.ServiceOf(key) }
 
@@ -42,41 +38,6 @@ func OpenStore(ctx context.Context, url, service string) (*Store, error) {
 // It may call it concurrently.
 func WithTransferObserver(ctx context.Context, observer func(bytes int64)) context.Context {
 	return objects.WithTransferObserver(ctx, observer)
-}
-
-// Export is Store.Export for a tenant whose key may be hashed.
-func Export(ctx context.Context, store *Store, req ExportRequest) (tenantdb.Exported, error) {
-	return underEitherName(req.Key, func(key string) (tenantdb.Exported, error) {
-		req.Key = key
-		return store.Export(ctx, req)
-	})
-}
-
-// Versions is Store.Versions for a tenant whose key may be hashed.
-func Versions(ctx context.Context, store *Store, floors Floors, key string) ([]tenantdb.StoredVersion, error) {
-	return underEitherName(key, func(key string) ([]tenantdb.StoredVersion, error) {
-		return store.Versions(ctx, floors, key)
-	})
-}
-
-// StoredKey returns the key of the lease of a tenant that the store has, and whose key may be hashed. With
-// [ErrNoData], it returns key.
-func StoredKey(ctx context.Context, store *Store, key string) (string, error) {
-	return underEitherName(key, func(key string) (string, error) { return key, store.CheckTenant(ctx, key) })
-}
-
-// underEitherName tries a key and its hash, because the cluster, which knows the right one, may be down. Only a service
-// that hashes keys has a tenant that is named like a hash.
-func underEitherName[T any](key string, read func(key string) (T, error)) (T, error) {
-	plain, plainErr := read(key)
-	if !errors.Is(plainErr, ErrNoData) {
-		return plain, plainErr
-	}
-	hashed, err := read(HashedKey(key))
-	if errors.Is(err, ErrNoData) {
-		return plain, plainErr
-	}
-	return hashed, err
 }
 
 // NewSnapshot copies the SQLite file at path. The caller must close the snapshot.

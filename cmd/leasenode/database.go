@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"sync"
@@ -106,7 +105,7 @@ when the tenant started. They are not part of the history, and --at takes their 
 		request.Key = t.key
 		request.Path = t.path
 		ctx, finish := a.showProgress(ctx, "exporting")
-		result, err := proxy.Export(ctx, t.store, request)
+		result, err := t.store.Export(ctx, request)
 		finish()
 		if err != nil {
 			return err
@@ -190,18 +189,7 @@ func (a *app) importDatabase(ctx context.Context, t transfer, snapshot *proxy.Sn
 		if err := a.bind(ctx, c, t.store); err != nil {
 			return err
 		}
-		// The cluster may have retired its record of whether the service hashes its keys, but the store may have the tenant.
-		key, err := proxy.StoredKey(ctx, t.store, t.key)
-		if err != nil && !errors.Is(err, proxy.ErrNoData) {
-			return err
-		}
-		naming, cancel := a.withTimeout(ctx)
-		defer cancel()
-		key, err = proxy.ImportKey(naming, c, key)
-		if err != nil {
-			return err
-		}
-		return a.takeOver(ctx, c, key, func(l *holder.Lease) error {
+		return a.takeOver(ctx, c, t.key, func(l *holder.Lease) error {
 			epoch = l.Epoch()
 			return t.store.Import(ctx, l, snapshot)
 		})

@@ -52,9 +52,6 @@ It deletes no data, and is safe to retry. If it is interrupted, no proxy starts 
 			if err != nil {
 				return err
 			}
-			if err := proxy.AdoptNaming(ctx, c, store); err != nil {
-				return fmt.Errorf("the store is bound, but run this command again to record whether its keys are hashed: %w", err)
-			}
 			return a.show(adoption, func(w io.Writer) {
 				state := "now"
 				if adoption.AlreadyBound {

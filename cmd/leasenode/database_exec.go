@@ -23,7 +23,7 @@ func (a *app) databaseExecCommand() *cobra.Command {
 		Short: "Run a command on a tenant's database",
 		Long: `Run a console, a management command or a migration on an existing tenant. COMMAND receives
 the path of its database in LEASENODE_DATABASE, and LEASENODE_KEY and LEASENODE_EPOCH as in
-the headers of a request. LEASENODE_KEY is empty if you give only the hash of a key.
+the headers of a request.
 
 The tenant is taken from its owner, as for an import. Its requests wait, and then get 503.
 If another command has the tenant, this one waits for it, up to --timeout plus the rest of
@@ -58,23 +58,19 @@ The terminal, signals and the exit code are passed on as by "leasenode lock".`,
 			if err := a.bind(ctx, c, store); err != nil {
 				return err
 			}
-			stored, err := proxy.StoredKey(ctx, store, key)
-			if err != nil {
+			if err := store.CheckTenant(ctx, key); err != nil {
 				return err
 			}
-			return a.takeOver(ctx, c, stored, func(l *holder.Lease) error {
-				return a.editDatabase(ctx, store, l, a.execCommand(key, l, command))
+			return a.takeOver(ctx, c, key, func(l *holder.Lease) error {
+				return a.editDatabase(ctx, store, l, a.execCommand(l, command))
 			})
 		}))
 	})
 	return cmd
 }
 
-func (a *app) execCommand(key string, l *holder.Lease, args []string) supervisor.Command {
-	_, name, _ := strings.Cut(key, "/")
-	if key == proxy.HashedKey(key) { // a hash must not pass for the key
-		name = ""
-	}
+func (a *app) execCommand(l *holder.Lease, args []string) supervisor.Command {
+	_, name, _ := strings.Cut(l.Key(), "/")
 	epoch := strconv.FormatUint(l.Epoch(), 10)
 	return supervisor.Command{
 		Args:   args,

@@ -340,60 +340,19 @@ func TestProxyBalancesTenantsWithTheirDatabases(t *testing.T) {
 	}
 }
 
-func TestDatabaseOfAHashedKeyIsFoundByTheOriginal(t *testing.T) {
+func TestTenantThatIsKeyedByAHeaderKeepsItsName(t *testing.T) {
 	s := newNotesService(t)
-	p := s.startProxy("--key", "Cookie: sid={key}")
-	const name = "sha256-8254c329a92850f6d539dd376f4816ee" // of "k"
-	require.Equal(t, "200 a", p.note("a"))
-	dirs, _ := filepath.Glob(filepath.Join(s.store, "tenants", "t-"+name+"-*"))
-	require.Len(t, dirs, 1)
+	p := s.startProxy("--key", "X-Tenant: {key}", "--callback", "/hook")
+	request, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, p.url+"/notes?a", nil)
+	request.Header.Set("X-Tenant", "k")
+	response, err := p.http.Do(request)
+	require.NoError(t, err)
+	require.NoError(t, response.Body.Close())
+	require.Equal(t, "200 (start)a", p.note(""), "the header and the path name one tenant")
 
-	succeed := func(result outcome) string {
-		require.Zero(t, result.code, result.stderr)
-		return result.stdout
-	}
-	file := filepath.Join(t.TempDir(), "export")
-	succeed(launch(t, "database", "export", "tenants/k", file, "--sqlite", s.store).finish(t))
-	succeed(launch(t, "database", "export", "tenants/"+name, file+"2", "--sqlite", s.store).finish(t))
-	succeed(s.run("database", "import", "tenants/secret", file, "--sqlite", s.store))
-	require.Equal(t, "200 a", p.get(p.url+"/t/secret/notes"))
-	require.NotContains(t, p.database.Load(), "secret")
-	require.Equal(t, "k", succeed(s.exec("k", `printf %s "$LEASENODE_KEY"`)))
-	require.Empty(t, succeed(s.exec(name, `printf %s "$LEASENODE_KEY"`)))
-	succeed(s.run("database", "import", "tenants/inactive", file, "--sqlite", s.store))
-	require.Contains(t, succeed(s.run("forget", "tenants/inactive", "--evict")), "forgot tenants/sha256-")
-	require.Contains(t, s.run("forget", "tenants/retired", "--evict").stderr, "acquire tenants/sha256-")
-
-	p.terminate(t)
-	s = s.withNewCluster()
-	s.succeed("database", "adopt", "tenants", "--sqlite", s.store, "--yes")
-	require.Contains(t, s.run("forget", "tenants/k", "--evict").stderr, "acquire tenants/"+name)
-	s.succeed("evict", "replicas/tenants/naming", "--epoch", "1", "--now")
-	s.succeed("retire", "replicas/tenants/naming") // as after a long time without a proxy
-	s.succeed("database", "import", "tenants/k", file, "--sqlite", s.store)
-	require.Equal(t, "200 a", s.startProxy("--key", "Cookie: sid={key}").awaitNotes())
-
-	s.succeed("acquire", "unnamed/"+name, "--owner", "o", "--ttl", "1s") // a service whose naming is not recorded
-	require.Contains(t, s.succeed("forget", "unnamed/k", "--evict").stdout, "forgot unnamed/"+name)
-
-	s = s.withNewCluster()
-	s.succeed("acquire", "replicas/tenants/naming", "--owner", "plain", "--ttl", "1s")
-	conflict := s.run("database", "adopt", "tenants", "--sqlite", s.store, "--yes")
-	require.NotZero(t, conflict.code)
-	require.Contains(t, conflict.stderr, "hashed in the store, and plain in the cluster")
-	s.succeed("acquire", "tenants/"+name, "--owner", "o", "--ttl", "1s")
-	require.Contains(t, s.run("forget", "tenants/k", "--evict").stderr, "is not in the cluster", "the recorded naming decides")
-}
-
-// Commands that are given the key k would find such a tenant.
-func TestTenantCannotBeNamedLikeTheHashOfAnother(t *testing.T) {
-	s := newNotesService(t)
-	p := s.startProxy()
-	require.Equal(t, "200 a", p.note("a"))
-	const name = "sha256-8254c329a92850f6d539dd376f4816ee"
-	require.Regexp(t, "^400 ", p.get(p.url+"/t/"+name+"/notes?x"))
-
-	file := filepath.Join(t.TempDir(), "export")
-	require.Equal(t, exitOK, s.export(file).code)
-	require.Contains(t, s.run("database", "import", "tenants/"+name, file, "--sqlite", s.store).stderr, "is a hash")
+	require.Contains(t, s.succeed("get", "tenants/k").stdout, "held")
+	require.Contains(t, s.succeed("history", "tenants/k").stdout, "acquire")
+	require.Contains(t, s.succeed("database", "list", "tenants", "--sqlite", s.store).stdout, "tenants/k ")
+	require.Equal(t, "k", s.exec("k", `printf %s "$LEASENODE_KEY"`).stdout)
+	require.Contains(t, s.succeed("forget", "tenants/k", "--evict").stdout, "forgot tenants/k:")
 }

@@ -86,7 +86,7 @@ func (a *app) listTenants(ctx context.Context, store *proxy.Store, floors proxy.
 }
 
 func (a *app) listVersions(ctx context.Context, store *proxy.Store, floors proxy.Floors, key string) error {
-	versions, err := proxy.Versions(ctx, store, floors, key)
+	versions, err := store.Versions(ctx, floors, key)
 	if len(versions) == 0 && err != nil {
 		return err
 	}

@@ -34,6 +34,9 @@ Leasenode-Epoch headers, and a response leaves only if the lease is still held. 
 without a key are rejected, unless --keyless lists them. Writes to other systems still
 need the epoch.
 
+{key} is a name, which appears in the cluster and the log. {secret} is for sessions in
+memory: it is hashed, a response can create it, and it excludes --sqlite and --callback.
+
 With --sqlite, the Leasenode-Database header names a SQLite file that follows the key, and
 a response leaves only when the commits before it are stored. The files are in TMPDIR. S3
 is configured by the usual AWS_* variables. See docs/guides/sqlite.md.
@@ -105,8 +108,8 @@ func defineProxyFlags(flags *pflag.FlagSet, c *proxy.Config) {
 		"host:port of the application (default with COMMAND: a free port on 127.0.0.1)")
 
 	flags.StringArrayVar(&c.Keys, "key", nil,
-		"where a request has its key: '/tenants/{key}/', 'X-Tenant: {key}', '?room={key}', 'Cookie: "+
-			"sid={key}' or '{key}.example.com'; can be repeated")
+		"where a request has its key: '/tenants/{key}/', 'X-Tenant: {key}', '?room={key}' or '{key}.example.com'; "+
+			"write {secret} for a session ID, as in 'Cookie: sid={secret}'; can be repeated")
 	flags.StringArrayVar(&c.Keyless, "keyless", nil,
 		"requests that any replica may serve if they have no key: /login, /static/, 'POST /mcp', or / for all; "+
 			"can be repeated")

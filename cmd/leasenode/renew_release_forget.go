@@ -12,7 +12,6 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/base/quote"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/proxy"
 )
 
 // This file has the three commands that act on an existing lease, which --owner and --epoch identify. Each builds
@@ -209,20 +208,16 @@ history.`,
 func (a *app) evictAndForget(ctx context.Context, c clusterClient, key string) error {
 	reading, cancel := a.withTimeout(ctx)
 	defer cancel()
-	key, err := proxy.LeaseKey(reading, c, key)
-	if err != nil {
-		return err
-	}
 	current, err := c.Get(reading, lease.GetRequest{Key: key})
 	if err != nil {
 		return err
 	}
 	if current.Record.Epoch == 0 {
 		return fmt.Errorf(`%q is not in the cluster: check its spelling, and for a tenant use the key that `+
-			`"leasenode database list" shows, which may be a hash; if the key is right, first run %s`,
+			`"leasenode database list" shows; if the key is right, first run %s`,
 			key, a.suggestFor("acquire", key, "--owner", "operator", "--ttl", "1s"))
 	}
-	return a.takeOver(ctx, c, current.Record.Key, func(l *holder.Lease) error {
+	return a.takeOver(ctx, c, key, func(l *holder.Lease) error {
 		return a.forget(ctx, l.Key(), ownership{l.Owner(), l.Epoch()})
 	})
 }

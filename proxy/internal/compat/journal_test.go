@@ -11,7 +11,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/proxy"
 )
 
 // Each server under test appends a line "REPLICA EDIT" to a shared file, the key's journal, for every edit that it
@@ -66,9 +65,6 @@ func (s *service) epoch(key string) (epoch int) {
 	name := s.leasePrefix() + key
 	s.cluster.Eventually("the lease "+name, func(ctx context.Context) bool {
 		result, err := client.Get(ctx, lease.GetRequest{Key: name})
-		if err == nil && result.Record.Epoch == 0 { // the key is in a header
-			result, err = client.Get(ctx, lease.GetRequest{Key: proxy.HashedKey(name)})
-		}
 		epoch = int(result.Record.Epoch)
 		return err == nil
 	})

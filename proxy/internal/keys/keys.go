@@ -24,8 +24,9 @@ import (
 )
 
 const (
-	placeholder = "{key}"
-	// maxBytes limits an encoded key, so that it fits a file name with a suffix.
+	namePlaceholder   = "{key}"
+	secretPlaceholder = "{secret}"
+	// maxBytes limits an encoded name, so that it fits a file name with a suffix.
 	maxBytes = 200
 )
 
@@ -42,14 +43,15 @@ func invalidf(format string, args ...any) error {
 
 // Rules says where requests have their keys. It is immutable.
 type Rules struct {
-	patterns []string // the values of --key, for error messages
+	patterns    []string // the values of --key, for error messages
+	placeholder string   // which they all have
 
 	// The same patterns, by where they have the key.
 	paths   []prefix // the segments before the key: ["tenants"] for "/tenants/{key}/"
 	domains domains  // ".example.com" for "{key}.example.com"
 	headers []string // "X-Tenant" for "X-Tenant: {key}"
 	params  []string // "room" for "?room={key}"
-	cookies []string // "sid" for "Cookie: sid={key}"
+	cookies []string // "sid" for "Cookie: sid={secret}"
 
 	keyless  []keylessPattern
 	callback prefix // the path of --callback, which clients must not reach; nil without one
@@ -93,12 +95,12 @@ func (rules *Rules) Find(r *http.Request) (string, error) {
 		return "", fmt.Errorf("%w: add it as in '%s', or have the path listed with --keyless",
 			ErrMissing, strings.Join(rules.patterns, "' or '"))
 	}
-	// Commands look for a tenant under its key and under the hash of that, so the two must never be different tenants.
-	if !rules.Hashed() && IsHash(found.key) {
-		return "", invalidf("%q with %d more characters is reserved for hashed keys; use another prefix",
-			hashPrefix, 2*hashBytes)
+	key, err := found.result()
+	if len(key) > maxBytes && !rules.Secret() {
+		return "", invalidf("it has %d bytes when percent-encoded, and the limit is %d; use a shorter ID, or a hash",
+			len(key), maxBytes)
 	}
-	return found.result()
+	return key, err
 }
 
 // pathKey returns the segment of path that follows p, unless --keyless names that segment.
@@ -189,15 +191,11 @@ func (a *agreement) result() (string, error) {
 				a.key[i])
 		}
 	}
-	encoded := url.PathEscape(a.key)
 	switch {
 	case strings.TrimSpace(a.key) != a.key:
 		return "", invalidf("it begins or ends with a space; remove that, or encode the ID as hexadecimal")
 	case a.key == "." || a.key == "..":
 		return "", invalidf("it is %q, which is not a file name; add a prefix", a.key)
-	case len(encoded) > maxBytes:
-		return "", invalidf("it has %d bytes when percent-encoded, and the limit is %d; use a shorter ID, or a hash",
-			len(encoded), maxBytes)
 	}
-	return encoded, nil
+	return url.PathEscape(a.key), nil
 }

@@ -93,13 +93,12 @@ func TestPathKeyHasOneReading(t *testing.T) {
 		"/t/a%00":                        rejected(`'\x00'`),
 		"/t/%FF":                         rejected("0xFF"),
 		"/t/" + strings.Repeat("x", 201): rejected("limit is 200"),
-		"/t/" + keys.Hash("victim"):      rejected("reserved for hashed keys"),
 		"/HOOK/":                         rejected("reserved"),
 	})
 }
 
 func TestFieldKeyHasOneReading(t *testing.T) {
-	check(t, lenient("x-id: {key}", "?room={key}", "Cookie: sid={key}"), map[string]string{
+	check(t, lenient("x-id: {secret}", "?room={secret}", "Cookie: sid={secret}"), map[string]string{
 		"/|X-ID:a/b":               "a%2Fb",
 		"/|X-Id:a|X-Id:b":          rejected("once"),
 		"/|X_Id:b":                 rejected("once"),
@@ -206,8 +205,26 @@ func TestParseRejectsInvalidPatterns(t *testing.T) {
 	}
 }
 
+func TestParseKeepsSecretsAndNamesApart(t *testing.T) {
+	for want, patterns := range map[string][]string{
+		`"Cookie: sid={secret}"`:     {"Cookie: sid={key}"},
+		`"authorization: {secret}"`:  {"authorization: {key}"},
+		`"Mcp-Session-Id: {secret}"`: {"Mcp-Session-Id: {key}"},
+		`is "/t/{key}/"`:             {"/t/{key}/", "Cookie: sid={secret}"},
+		`is "/{key}/{secret}/"`:      {"/{key}/{secret}/"},
+	} {
+		_, err := keys.Parse(keys.Config{Keys: patterns})
+		assert.ErrorContains(t, err, want)
+	}
+}
+
+func TestSecretCanBeLongerThanAName(t *testing.T) {
+	token := strings.Repeat("x", 2000)
+	check(t, lenient("Authorization: {secret}"), map[string]string{"/|Authorization:Bearer " + token: "Bearer%20" + token})
+}
+
 func TestResponseNamesTheKeyThatTheClientSendsNext(t *testing.T) {
-	rules, err := keys.Parse(lenient("Cookie: sid={key}"))
+	rules, err := keys.Parse(lenient("Cookie: sid={secret}"))
 	require.NoError(t, err)
 	for cookie, want := range map[string]string{
 		"sid=s%3Aa; Path=/":      "s:a",

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 
 	"golang.org/x/net/http/httpguts"
@@ -20,7 +21,10 @@ type Config struct {
 
 // Parse returns the rules for c. The error has a [*lease.InvalidError] for each invalid pattern.
 func Parse(c Config) (*Rules, error) {
-	rules := &Rules{patterns: c.Keys}
+	rules := &Rules{patterns: c.Keys, placeholder: namePlaceholder}
+	if slices.ContainsFunc(c.Keys, func(text string) bool { return strings.Contains(text, secretPlaceholder) }) {
+		rules.placeholder = secretPlaceholder
+	}
 	if u, err := url.Parse(c.Callback); err == nil && u.Path != "" {
 		rules.callback = newPrefix(u.Path)
 	}
@@ -38,11 +42,15 @@ func Parse(c Config) (*Rules, error) {
 
 // add parses one --key pattern.
 func (rules *Rules) add(text string) error {
-	before, after, found := strings.Cut(text, placeholder)
-	if !found {
-		return invalidPattern(text)
-	}
+	before, after, found := strings.Cut(text, rules.placeholder)
 	switch p := (keyPattern{before, after}); {
+	case rules.Secret() && strings.Contains(text, namePlaceholder):
+		return invalidKey(text, "only {secret} in all patterns, or only {key}, because a tenant has one name")
+	case !found:
+		return invalidPattern(text)
+	case p.isCredential() && !rules.Secret():
+		return invalidKey(text, fmt.Sprintf("%q, which keeps that credential out of the cluster and the log",
+			before+secretPlaceholder+after))
 	case p.isPath():
 		rules.paths = append(rules.paths, newPrefix(before))
 	case p.isHost():
@@ -62,15 +70,21 @@ func (rules *Rules) add(text string) error {
 }
 
 func invalidPattern(text string) error {
-	return &lease.InvalidError{
-		Field:   "key",
-		Problem: fmt.Sprintf("is %q", text),
-		Limit:   "'/PREFIX/{key}/', 'HEADER: {key}', '?PARAMETER={key}', 'Cookie: NAME={key}' or '{key}.DOMAIN'",
-	}
+	return invalidKey(text,
+		"'/PREFIX/{key}/', 'HEADER: {key}', '?PARAMETER={key}', '{key}.DOMAIN' or 'Cookie: NAME={secret}'")
 }
 
-// keyPattern is the text around "{key}" in a --key pattern.
+func invalidKey(text, limit string) error {
+	return &lease.InvalidError{Field: "key", Problem: fmt.Sprintf("is %q", text), Limit: limit}
+}
+
+// keyPattern is the text around the placeholder in a --key pattern.
 type keyPattern struct{ before, after string }
+
+// isCredential reports whether the key is in a place that a standard defines for credentials or session IDs.
+func (p keyPattern) isCredential() bool {
+	return p.cookieName() != "" || p.headerName() == "Authorization" || p.headerName() == "Mcp-Session-Id"
+}
 
 // isPath recognizes "/PREFIX/{key}/".
 func (p keyPattern) isPath() bool { return isPathPrefix(p.before) && (p.after == "" || p.after == "/") }
@@ -91,7 +105,7 @@ func (p keyPattern) paramName() string {
 	return assignedName(assignment)
 }
 
-// cookieName returns the name in "Cookie: NAME={key}", or "".
+// cookieName returns the name in "Cookie: NAME={secret}", or "".
 func (p keyPattern) cookieName() string {
 	header, value, _ := cutHeader(p.before)
 	if header != "Cookie" {
