@@ -348,18 +348,17 @@ fuzz: ## fuzz every decoder for a minute each
 	done
 
 # "make simulate" runs SEEDS seeds, starting at FIRST, each for TIME of simulated time. NODES=0 means
-# three nodes, or five for every fourth seed. LOG is bolt, wal, or empty to choose by seed. OUT is a
+# three nodes, or five for every fourth seed. OUT is a
 # directory for failed runs. COVERAGE=1 then checks how much code the first 200 seeds reach.
 SEEDS ?= 1000
 FIRST ?= 1
 NODES ?= 0
 TIME ?= 20s
-LOG ?=
 OUT ?=
 
 .PHONY: simulate
-simulate: ## simulate clusters under faults; SEEDS=1000 FIRST=1 NODES=0 TIME=20s LOG= OUT= COVERAGE=
-	$(GO) test ./jepsen-like/internal/sim -run 'TestSeeds$$|TestOperatorFaults' -timeout 0 -first $(FIRST) -seeds $(SEEDS) -nodes $(NODES) -length $(TIME) $(if $(LOG),-log-store $(LOG)) $(if $(OUT),-out $(abspath $(OUT)))
+simulate: ## simulate clusters under faults; SEEDS=1000 FIRST=1 NODES=0 TIME=20s OUT= COVERAGE=
+	$(GO) test ./jepsen-like/internal/sim -run 'TestSeeds$$|TestOperatorFaults' -timeout 0 -first $(FIRST) -seeds $(SEEDS) -nodes $(NODES) -length $(TIME) $(if $(OUT),-out $(abspath $(OUT)))
 ifdef COVERAGE
 	mkdir -p bin
 	$(GO) test ./jepsen-like/internal/sim -run 'TestSeeds$$' -timeout 0 -coverpkg ./fsm/...,./raftnet/...,./internal/state/...,./internal/consensus/...,./holder,./holder/internal/core,./holder/client -coverprofile bin/simulate.cover -first $(FIRST) -seeds 200

@@ -12,7 +12,6 @@ import (
 
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/internal/chaos/faultydisk"
-	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/jepsen-like/internal/control"
 	"github.com/leasenode/leasenode/jepsen-like/internal/driftclock"
 	"github.com/leasenode/leasenode/jepsen-like/internal/faulty"
@@ -30,7 +29,7 @@ type nodeOptions struct {
 
 func parseNodeOptions(args []string, out io.Writer) (nodeOptions, error) {
 	var o nodeOptions
-	var cluster, dial, logStore string
+	var cluster, dial string
 	flags := flag.NewFlagSet("chaosnode", flag.ContinueOnError)
 	flags.SetOutput(out)
 	flags.StringVar(&o.config.ID, "id", "", "node ID")
@@ -41,7 +40,6 @@ func parseNodeOptions(args []string, out io.Writer) (nodeOptions, error) {
 	flags.StringVar(&o.config.APIListen, "api-listen", "", "address to listen on for clients, if not --api-addr")
 	flags.StringVar(&cluster, "cluster", "", "initial members: n1=host:port,n2=host:port,n3=host:port")
 	flags.StringVar(&dial, "dial", "", "peer address overrides: n2=host:port,...")
-	flags.StringVar(&logStore, "log-store", "", "log store: bolt or wal")
 	flags.StringVar(&o.logLevel, "log-level", "info", "log level")
 	flags.StringVar(&o.broken, "broken", "", "bug to inject")
 	flags.BoolVar(&o.controlled, "control", false, "read commands from standard input, and exit when it closes")
@@ -49,7 +47,6 @@ func parseNodeOptions(args []string, out io.Writer) (nodeOptions, error) {
 		return nodeOptions{}, err
 	}
 
-	o.config.LogStore = storage.LogKind(logStore)
 	var err, dialErr error
 	o.config.Cluster, err = node.ParsePeers(cluster)
 	if dial != "" {

@@ -38,7 +38,6 @@ type settings struct {
 	workloadCommand string
 
 	node      string
-	logStore  string
 	leasenode string
 	chaosnode string
 	oldBinary string
@@ -53,13 +52,6 @@ type settings struct {
 const (
 	realNode  = "leasenode"
 	chaosNode = "chaosnode"
-)
-
-// Values of --log-store.
-const (
-	boltLogs  = "bolt"
-	walLogs   = "wal"
-	mixedLogs = "mixed"
 )
 
 const (
@@ -98,7 +90,6 @@ func (s *settings) define(flags *pflag.FlagSet) {
 
 	flags.StringVar(&s.node, "node", "",
 		"node binary: leasenode or chaosnode (default: leasenode, unless --faults or --broken requires chaosnode)")
-	flags.StringVar(&s.logStore, "log-store", mixedLogs, "log store: bolt, wal, or mixed to alternate between nodes")
 	flags.StringVar(&s.leasenode, "leasenode", "",
 		"path to the leasenode binary (default: the one next to this program; "+
 			"otherwise built from source in a clone, or found in PATH)")
@@ -210,8 +201,6 @@ func (c *runConfig) validate(flags *pflag.FlagSet) error {
 		return usagef("--recovery is %v: it must be at least 1s", c.recovery)
 	case !slices.Contains([]string{"", realNode, chaosNode}, c.node):
 		return usagef("--node is %q: it must be leasenode or chaosnode", c.node)
-	case !slices.Contains([]string{boltLogs, walLogs, mixedLogs}, c.logStore):
-		return usagef("--log-store is %q: it must be bolt, wal or mixed", c.logStore)
 	case c.broken != "" && !slices.Contains(brokenNames(), c.broken):
 		return usagef("--broken is %q: it must be one of %s", c.broken, strings.Join(brokenNames(), ", "))
 	case c.broken != "" && c.node == realNode:
@@ -239,14 +228,6 @@ func (c *runConfig) validateNumbers() error {
 		}
 	}
 	return nil
-}
-
-// logStores returns the log stores to assign to the nodes round-robin.
-func (c *runConfig) logStores() []string {
-	if c.logStore == mixedLogs {
-		return []string{boltLogs, walLogs}
-	}
-	return []string{c.logStore}
 }
 
 // createRunDir creates dir, which must be empty if it exists.

@@ -41,7 +41,6 @@ func (t *chaosRun) startCluster(ctx context.Context) (system, error) {
 		Binary:    t.binary,
 		OldBinary: t.oldBinary,
 		Broken:    t.broken,
-		LogStores: t.runConfig.logStores(),
 		OnEvent:   t.recorder.AddEvent,
 		Now:       t.now,
 	})

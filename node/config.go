@@ -15,7 +15,6 @@ import (
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
-	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
 )
@@ -52,9 +51,6 @@ type Config struct {
 	// MaxKeys is the cluster's key limit; 0 means [DefaultMaxKeys]. It is used only at bootstrap
 	// and must be the same on all initial members.
 	MaxKeys uint64
-	// LogStore selects the log store, and must match an existing log. The zero value means the
-	// existing store, or "bolt" on a new node.
-	LogStore LogStore
 	// SnapshotMiB is the log growth that triggers a snapshot. That much log is replayed at startup
 	// and must fit in memory. LogTailMiB is the amount of log retained after a snapshot; a follower
 	// that is further behind receives the snapshot. Small values cause frequent snapshots, and a
@@ -102,9 +98,6 @@ type Config struct {
 // TLSFiles has the paths of three PEM files: Cert is the certificate chain, Key its private key,
 // and CA the trusted CAs. A node reloads them when they change.
 type TLSFiles = tlsfiles.Files
-
-// LogStore names a Raft log store: "bolt" or "wal".
-type LogStore = storage.LogKind
 
 // PeerTLSMode determines whether a node with peer TLS accepts plaintext peers.
 type PeerTLSMode string
@@ -221,9 +214,6 @@ func (c Config) Validate() error {
 		errs = append(errs, err)
 	}
 	errs = append(errs, validatePeers("cluster", c.Cluster), validatePeers("dial", c.Dial))
-	if c.LogStore != "" && !slices.Contains(storage.LogKinds(), c.LogStore) {
-		errs = append(errs, fmt.Errorf("log-store: unknown log store %q", c.LogStore))
-	}
 	errs = append(errs, c.limitErrors()...)
 	errs = append(errs, c.securityErrors()...)
 	if err := ValidateCollector(c.OTLPEndpoint); err != nil {

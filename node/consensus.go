@@ -21,7 +21,6 @@ func (n *Node) openState(context.Context) (err error) {
 	n.stores, err = n.deps.OpenStores(storage.Config{
 		Dir:            n.cfg.DataDir,
 		Free:           n.deps.FreeSpace,
-		Log:            n.cfg.LogStore,
 		Initialized:    n.identity.Joined,
 		Logger:         n.deps.Logger.Named("disk"),
 		Registry:       n.deps.Registry,

@@ -16,7 +16,7 @@ body:
     id: done
     attributes:
       label: Steps to reproduce
-      description: The commands or the code, the number of nodes, the operating system, and the log store (bolt or wal).
+      description: The commands or the code, the number of nodes, and the operating system.
     validations:
       required: true
   - type: textarea

@@ -47,15 +47,15 @@ func FindDirs(dir string) ([]string, error) {
 		}
 	}
 	if dirs == nil {
-		return nil, fmt.Errorf("%s is not a data directory and contains none: expected %s, %s or %s, and %s",
-			dir, peer.IdentityFile, storage.LogFile, storage.WALDir, snapshotsDir)
+		return nil, fmt.Errorf("%s is not a data directory and contains none: expected %s, %s and %s",
+			dir, peer.IdentityFile, storage.LogFile, snapshotsDir)
 	}
 	return dirs, nil
 }
 
 // hasData reports whether path is a directory that contains node data.
 func hasData(path string) (bool, error) {
-	for _, name := range []string{peer.IdentityFile, storage.LogFile, storage.WALDir, snapshotsDir} {
+	for _, name := range []string{peer.IdentityFile, storage.LogFile, snapshotsDir} {
 		_, err := os.Stat(filepath.Join(path, name))
 		switch {
 		case err == nil:

@@ -109,7 +109,6 @@ func TestCheck(t *testing.T) {
 	t.Run("digest matches cluster", func(t *testing.T) { s.checkDigest(t) })
 	t.Run("corruption", func(t *testing.T) { s.checkCorruption(t) })
 	t.Run("bit flips", func(t *testing.T) { s.checkBits(t) })
-	t.Run("WAL", func(t *testing.T) { s.checkWAL(t) })
 	t.Run("content", func(t *testing.T) { s.checkContent(t) })
 	t.Run("several nodes", func(t *testing.T) { s.checkComparison(t) })
 	t.Run("backup with a corrupt identity", func(t *testing.T) {

@@ -34,7 +34,7 @@ func copyLog(ctx context.Context, n *dataDir) (*logCopy, error) {
 	if err := os.MkdirAll(filepath.Join(dir, snapshotsDir), 0o700); err != nil {
 		return nil, fmt.Errorf("copy the log: %w", err)
 	}
-	if err := copyLogFiles(ctx, n, dir); err != nil {
+	if err := copyFile(ctx, n.logPath(), filepath.Join(dir, storage.LogFile)); err != nil {
 		return nil, fmt.Errorf("copy the log: %w", err)
 	}
 
@@ -66,23 +66,6 @@ func copyLog(ctx context.Context, n *dataDir) (*logCopy, error) {
 		return nil, errors.Join(err, l.close())
 	}
 	return l, nil
-}
-
-func copyLogFiles(ctx context.Context, n *dataDir, dir string) error {
-	files, err := storage.LogFiles(n.report.Dir)
-	if err != nil {
-		return err
-	}
-	for _, name := range files {
-		to := filepath.Join(dir, name)
-		if err := os.MkdirAll(filepath.Dir(to), 0o700); err != nil {
-			return err
-		}
-		if err := copyFile(ctx, n.path(name), to); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 func (l *logCopy) close() error {

@@ -75,13 +75,7 @@ func (n *dataDir) path(names ...string) string {
 }
 
 // logPath returns where the log is, or would be.
-func (n *dataDir) logPath() string {
-	path, _, err := storage.FindLog(n.report.Dir)
-	if err != nil {
-		return n.path(storage.LogFile)
-	}
-	return path
-}
+func (n *dataDir) logPath() string { return n.path(storage.LogFile) }
 
 func (n *dataDir) addProblem(p Problem) {
 	p.Dir = n.report.Dir

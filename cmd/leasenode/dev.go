@@ -30,7 +30,6 @@ const devStartTimeout = time.Minute
 func (a *app) devCommand() *cobra.Command {
 	var plan devcluster.Plan
 	logLevel := newLogLevel()
-	logStore := newLogStore()
 	cmd := &cobra.Command{
 		Use:   "dev",
 		Short: "Run a local development cluster",
@@ -63,12 +62,10 @@ expire leases without waiting.`,
 	flags.Uint64Var(&plan.MaxKeys, "max-keys", node.DefaultMaxKeys(), "initial limit on the number of keys")
 	flags.BoolVar(&plan.TLS, "tls", false, "enable mutual TLS, with certificates generated in DATA-DIR/certs")
 	flags.BoolVar(&plan.TestClock, "test-clock", false, `pause the cluster clock; move it with "dev advance"`)
-	flags.Var(logStore, "log-store", "Raft log store (default: the existing store, or bolt)")
 	flags.Var(logLevel, "log-level", "node log level")
 
 	cmd.RunE = a.action(func(ctx context.Context, _ []string) error {
 		plan.LogLevel = logLevel.value
-		plan.LogStore = logStore.value
 		if plan.APIPort == 0 && !flags.Changed("peer-port") {
 			plan.PeerPort = 0
 		}

@@ -40,7 +40,7 @@ func TestPartialFailureReportsUnknownOutcome(t *testing.T) {
 	for name, args := range map[string][]string{
 		"add":     {"member", "add", "n2"},
 		"replace": {"member", "replace", "n2"},
-		"restore": {"backup", "restore", "../../internal/test/integration/testdata/golden/v0.1.0/bolt.backup"},
+		"restore": {"backup", "restore", "../../internal/test/integration/testdata/golden/v0.1.0/node.backup"},
 		"retire":  append([]string{"retire"}, slices.Repeat([]string{"k"}, lease.MaxBatchRetire+1)...),
 	} {
 		for changes, want := range []lease.Code{lease.CodeUnavailable, lease.CodeOutcomeUnknown} {

@@ -154,7 +154,7 @@ func TestHelpNamesEnvironment(t *testing.T) {
 			"token-file",
 		},
 		"leasenode dev": {
-			"api-port", "data-dir", "log-level", "log-store", "max-keys", "metrics-port", "nodes",
+			"api-port", "data-dir", "log-level", "max-keys", "metrics-port", "nodes",
 			"otlp-endpoint", "peer-port", "tls",
 		},
 		"leasenode proxy": {
@@ -165,7 +165,7 @@ func TestHelpNamesEnvironment(t *testing.T) {
 		},
 		"leasenode serve": {
 			"allowed-hosts", "api-addr", "api-listen", "calls-mib", "client-connections", "cluster", "data-dir",
-			"dial", "election-timeout", "hold-version", "id", "join", "log-format", "log-level", "log-store",
+			"dial", "election-timeout", "hold-version", "id", "join", "log-format", "log-level",
 			"log-tail-mib", "max-keys", "metrics-addr", "otlp-endpoint", "peer-addr", "peer-listen",
 			"peer-tls-ca", "peer-tls-cert", "peer-tls-key", "peer-tls-mode", "policy", "snapshot-mib",
 			"web-origin",

@@ -17,7 +17,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasenode/leasenode/internal/base/parentpipe"
-	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/node"
 )
 
@@ -34,7 +33,6 @@ type serveOptions struct {
 	join          []string
 	logLevel      *choice
 	logFormat     *choice
-	logStore      *choice
 	peerTLSMode   *choice
 }
 
@@ -42,17 +40,8 @@ func newServeOptions() *serveOptions {
 	return &serveOptions{
 		logLevel:    newLogLevel(),
 		logFormat:   newChoice("text", "json"),
-		logStore:    newLogStore(),
 		peerTLSMode: newChoice(string(node.PeerTLSRequire), string(node.PeerTLSAllow)),
 	}
-}
-
-// newLogStore returns the value of --log-store. Its default is "", with which a node uses the kind of Raft log
-// that its data directory already has.
-func newLogStore() *choice {
-	store := newChoice(string(storage.LogBolt), string(storage.LogWAL))
-	store.value = ""
-	return store
 }
 
 func newLogLevel() *choice {
@@ -150,8 +139,6 @@ func (o *serveOptions) define(cmd *cobra.Command) {
 
 	flags.Uint64Var(&o.config.MaxKeys, "max-keys", node.DefaultMaxKeys(),
 		"initial limit on the number of keys; must match on all nodes")
-	flags.Var(o.logStore, "log-store",
-		"Raft log store, fixed at first start; wal is faster (default: the existing store, or bolt)")
 	flags.Uint64Var(&o.config.SnapshotMiB, "snapshot-mib", node.DefaultLogMiB,
 		"MiB of log entries between snapshots; a restart can load as much into memory")
 	flags.Uint64Var(&o.config.LogTailMiB, "log-tail-mib", node.DefaultLogMiB,
@@ -196,7 +183,6 @@ func (o *serveOptions) parse() (node.Config, error) {
 			return node.Config{}, usagef("--dial: %w", err)
 		}
 	}
-	o.config.LogStore = storage.LogKind(o.logStore.value)
 	if err := o.config.Validate(); err != nil {
 		return node.Config{}, &usageError{err}
 	}

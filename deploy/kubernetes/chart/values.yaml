@@ -23,7 +23,7 @@ maxKeys: 2000000
 # See docs/operations/deployment.md. Keep it set: backup.restoreEmpty checks it.
 epochFloor: "0"
 
-# Additional "leasenode serve" flags, such as ["--log-store=wal"]. See docs/reference/cli.md.
+# Additional "leasenode serve" flags, such as ["--snapshot-mib=128"]. See docs/reference/cli.md.
 extraArgs: []
 
 storage:

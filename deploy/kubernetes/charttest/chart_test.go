@@ -76,7 +76,7 @@ func TestManifestsAreCurrent(t *testing.T) {
 // everything sets each value that is empty by default.
 var everything = values{
 	"replicas": 5, "imagePullSecrets": []any{values{"name": "registry"}}, "priorityClassName": "high",
-	"extraArgs": []any{"--log-store=wal"}, "storage": values{"size": "20Gi", "className": "fast"},
+	"extraArgs": []any{"--snapshot-mib=128"}, "storage": values{"size": "20Gi", "className": "fast"},
 	"antiAffinity": "preferred", "nodeSelector": values{"disk": "ssd"}, "podAnnotations": values{"a": "b"},
 	"tolerations": []any{values{"key": "dedicated", "operator": "Exists"}},
 	"networkPolicy": values{
@@ -96,7 +96,7 @@ func TestValuesAreAllUsed(t *testing.T) {
 	usesSetValues := set.Name == "orders-leasenode" && *set.Spec.Replicas == 5 &&
 		*set.Spec.VolumeClaimTemplates[0].Spec.StorageClassName == "fast"
 	usesPodValues := len(pod.ImagePullSecrets) == 1 && set.Spec.Template.Annotations["a"] == "b" &&
-		slices.Contains(pod.Containers[0].Args, "--log-store=wal")
+		slices.Contains(pod.Containers[0].Args, "--snapshot-mib=128")
 	usesSchedulingValues := pod.PriorityClassName == "high" && pod.NodeSelector["disk"] == "ssd" &&
 		len(pod.Tolerations) == 1 &&
 		len(pod.Affinity.PodAntiAffinity.PreferredDuringSchedulingIgnoredDuringExecution) == 1

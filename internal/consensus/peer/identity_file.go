@@ -91,7 +91,7 @@ func rejectLeftovers(dir string) error {
 			Problem:  "file is missing, but the directory contains " + left,
 		}
 	}
-	if _, _, err := storage.FindLog(dir); !errors.Is(err, fs.ErrNotExist) {
+	if _, err := os.Stat(filepath.Join(dir, storage.LogFile)); !errors.Is(err, fs.ErrNotExist) {
 		return reject("a log")
 	}
 

@@ -24,6 +24,15 @@ type LogChange struct {
 	Put []Entry
 }
 
+// putBytes returns the size of the entries to write.
+func (c LogChange) putBytes() uint64 {
+	size := uint64(0)
+	for _, e := range c.Put {
+		size += uint64(len(e.Value))
+	}
+	return size
+}
+
 // Range is the range of indexes from First to Last, inclusive. The zero range is empty.
 type Range struct{ First, Last uint64 }
 

@@ -11,7 +11,7 @@ import (
 	berrors "go.etcd.io/bbolt/errors"
 )
 
-// LogFile is the name of the [LogBolt] store in a data directory.
+// LogFile is the name of the log in a data directory.
 const LogFile = "raft.db"
 
 // boltBackend is the [Backend] for raft.db. It stores entries with the library raft-boltdb, which uses bbolt.

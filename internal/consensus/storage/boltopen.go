@@ -4,12 +4,56 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 
 	"go.etcd.io/bbolt"
 	berrors "go.etcd.io/bbolt/errors"
+
+	"github.com/leasenode/leasenode/internal/base/atomicfile"
 )
+
+// unfinishedLog is the suffix of the name of a log that is being created.
+const unfinishedLog = ".new"
+
+// ensureLog creates an empty log at path if there is none. It does so under a temporary name, so an incomplete raft.db
+// always indicates corruption.
+func ensureLog(cfg Config, path string) error {
+	unfinished := path + unfinishedLog
+	if err := os.RemoveAll(unfinished); err != nil {
+		return fmt.Errorf("remove an unfinished log: %w", err)
+	}
+
+	_, err := os.Stat(path)
+	switch {
+	case err == nil:
+		return nil
+	case !errors.Is(err, fs.ErrNotExist):
+		return fmt.Errorf("find the log: %w", err)
+	case cfg.Initialized: // the node had a log before, so it has lost data
+		return &CorruptError{File: path, Location: "directory entry", Problem: "file is missing"}
+	}
+
+	err = buildBolt(unfinished)
+	if err == nil {
+		err = os.Rename(unfinished, path)
+	}
+	if err == nil {
+		err = atomicfile.SyncDir(cfg.Dir)
+	}
+	if err != nil {
+		return fmt.Errorf("create the log: %w", err)
+	}
+	return nil
+}
+
+// opened is a log that was verified and opened.
+type opened struct {
+	backend  Backend
+	metadata *metadata
+	file     os.FileInfo
+}
 
 // openBolt verifies and opens the file.
 //
@@ -52,13 +96,31 @@ func openBolt(path string) (*opened, error) {
 		return nil, errors.Join(openFailed(path, err), b.Close())
 	}
 
-	return &opened{
-		backend:    b,
-		path:       path,
-		scan:       scan.scanResult,
-		bytes:      func() int64 { return sizeOf(path) },
-		checkFiles: func() error { return checkLinked(path, info) },
-	}, nil
+	return &opened{backend: b, metadata: scan.metadata, file: info}, nil
+}
+
+// checkLinked returns a [*CorruptError] if path no longer names the opened file. Writes to that file
+// still succeed, but a restart would not find them.
+func checkLinked(path string, opened os.FileInfo) error {
+	current, err := os.Stat(path)
+	deleted := errors.Is(err, fs.ErrNotExist)
+	replaced := err == nil && !os.SameFile(current, opened)
+	if deleted || replaced {
+		return &CorruptError{
+			File:     path,
+			Location: "directory entry",
+			Problem:  "file was deleted, moved or replaced while in use",
+		}
+	}
+	return nil
+}
+
+func sizeOf(path string) int64 {
+	info, err := os.Stat(path)
+	if err != nil {
+		return 0
+	}
+	return info.Size()
 }
 
 // ensureSealed makes sure that the newest transaction has a seal, and returns its number. It also completes a deletion

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
@@ -89,9 +90,6 @@ func (o *original) check(t *testing.T, dir string) (rejected bool, err error) {
 	s, err := storage.Open(config(t, dir))
 	if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok {
 		wrongFile := corrupt.File != filepath.Join(dir, storage.LogFile)
-		if kindOf(t) == storage.LogWAL {
-			wrongFile = !strings.HasPrefix(corrupt.File, filepath.Join(dir, storage.WALDir))
-		}
 		if wrongFile || corrupt.Location == "" || !strings.Contains(err.Error(), "move the data directory aside") {
 			return true, fmt.Errorf("error lacks the file, location or remedy: %w", err)
 		}
@@ -165,8 +163,9 @@ func TestBoltDetectsRandomCorruption(t *testing.T) {
 		}
 		report, err := storage.Inspect(dir)
 		if err != nil || (report.LogErr != nil) != rejected {
-			t.Errorf("seed %d, %s: Open rejected: %t, but Inspect() = %v, %v", seed, corruption, rejected, report, err)
+			t.Fatalf("seed %d, %s: Open rejected: %t, but Inspect() = %v, %v", seed, corruption, rejected, report, err)
 		}
+		o.checkReport(t, report, corruption)
 	}
 	if rejections < corruptionSeeds()/20 {
 		t.Errorf("only %d of %d files were rejected: the corruption misses the pages in use",
@@ -175,6 +174,23 @@ func TestBoltDetectsRandomCorruption(t *testing.T) {
 	require.NoError(t, os.WriteFile(path, intact, 0o600))
 	if rejected, err := o.check(t, dir); rejected || err != nil {
 		t.Errorf("Open(intact log): rejected %t, %v; want the original content", rejected, err)
+	}
+}
+
+// checkReport fails the test if the report on a corrupt log is wrong.
+func (o *original) checkReport(t *testing.T, r *storage.Report, corruption string) {
+	t.Helper()
+	// If the metadata record was unreadable, the report claims nothing.
+	if r.Term == 0 && r.Last == 0 && r.Verified == 0 {
+		return
+	}
+	first := o.log[0].Index
+	last := o.log[len(o.log)-1].Index
+	assert.Equal(t, o.vote, vote{current: r.Term, term: r.VoteTerm, candidate: r.VoteCandidate}, corruption)
+	assert.Equal(t, first, r.First, corruption)
+	assert.Equal(t, last, r.Last, corruption)
+	if r.Verified > 0 && r.VerifiedTerm != o.log[r.Verified-first].Term {
+		t.Errorf("%s: entry %d is reported with term %d", corruption, r.Verified, r.VerifiedTerm)
 	}
 }
 
@@ -361,4 +377,26 @@ func TestSnapshotCorruptionFallsBackToPrevious(t *testing.T) {
 		}
 		closeStores(t, s)
 	}
+}
+
+// A crash during the first start can leave an incomplete log.
+func TestOpenRecreatesIncompleteLog(t *testing.T) {
+	dir := t.TempDir()
+	unfinished := filepath.Join(dir, storage.LogFile+".new")
+	require.NoError(t, os.WriteFile(unfinished, []byte("half"), 0o600))
+	s := open(t, config(t, dir))
+	require.NoError(t, s.Logs.StoreLogs(entries(1, 3, 1)))
+	closeStores(t, s)
+	require.NoFileExists(t, unfinished)
+	checkLog(t, open(t, config(t, dir)).Logs, entries(1, 3, 1))
+}
+
+func TestOpenDoesNotReplaceMissingLog(t *testing.T) {
+	cfg := config(t, t.TempDir())
+	cfg.Initialized = true
+	before := tree(t, cfg.Dir)
+	if _, err := storage.Open(cfg); !isCorrupt(err) {
+		t.Errorf("Open() = %v, want a CorruptError", err)
+	}
+	checkUnchanged(t, cfg.Dir, before)
 }

@@ -17,19 +17,12 @@
 //     free space, the "reserve", is kept for a leader's configuration entry.
 //   - A vote's term and candidate are written atomically.
 //
-// # Formats
-//
-// There are two formats, or "backends", for the log and the vote: the file raft.db and the directory wal. They give the
-// same guarantees with one exception, under Limitations. [Config].Log chooses one when the log is created. Opening a
-// log with the other is an error ([*KindError]).
-//
-// In both, every write includes the "metadata record". It has the vote, the range of the log, and the checksums at both
-// ends of that range.
-//
 // # The raft.db file
 //
-// The log and the vote are in one file of raft-boltdb, which uses bbolt. bbolt has checksums
-// only on its two meta pages. Everything else is verified from there:
+// The log and the vote are in one file of raft-boltdb, which uses bbolt. Every write includes the "metadata
+// record". It has the vote, the range of the log, and the checksums at both ends of that range.
+//
+// bbolt has checksums only on its two meta pages. Everything else is verified from there:
 //
 //   - Each entry has a checksum over itself, its index and the checksum of the previous entry. It
 //     is stored as the Data of a raft.Log with its index.
@@ -51,34 +44,11 @@
 //
 // At most one such transaction may follow the newest record. openBolt shows how a start keeps to that.
 //
-// # The wal directory
-//
-// The log and the vote are in append-only files of package wal. A write is one record, with one
-// pwrite and one fdatasync. It has the metadata record, the range of deleted entries and the new
-// entries.
-//
-//   - Blocks have checksums over their content and their location. Records have consecutive numbers
-//     and chained checksums. Each start reads and verifies all of them.
-//   - Metadata records and entries are those of raft.db, with the same chained checksums.
-//   - Segments are preallocated. If the disk has no space for the next one, writes that need it
-//     are rejected before anything is changed, and votes use the rest of the current one.
-//     Segments without entries of the log are deleted.
-//   - If the last record lacks blocks, it was being written when the system stopped, and is
-//     ignored.
-//
 // # Limitations
 //
 // A disk can acknowledge an fsync and still lose the newest writes, but nothing before them.
-// The formats differ in when they detect that:
-//
-//   - raft.db detects lost pages of the last transaction. If the meta page is lost, however, the file looks as it did
-//     before that transaction.
-//   - wal detects all lost writes after a clean stop. After a crash, it misses those of about the last 200 ms,
-//     because a lost block looks like an unfinished write.
-//
-// In wal, a sector with acknowledged writes can be written again, with the same bytes, because
-// it is in the same page of the system's cache as the next record. If the disk does not write
-// sectors atomically, that can corrupt acknowledged writes, which is detected.
+// Lost pages of the last transaction are detected. If the meta page is lost, however, the file looks as it did
+// before that transaction.
 //
 // If a whole disk returns to an older consistent state, this package cannot detect it. Package peer does, by counting
 // the node's starts. Corruption that occurs while the file is open is found when the entry is read.

@@ -11,7 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file defines how both backends store a raft.Log. Each entry includes the checksum of the one before it, so
+// This file defines how a raft.Log is stored. Each entry includes the checksum of the one before it, so
 // an intact entry that is left over from an overwritten part of the log is detected too.
 //
 // The format, with sizes in bytes and big-endian numbers:

@@ -24,19 +24,6 @@ func (e *CorruptError) Error() string {
 	return fmt.Sprintf("%s is corrupt at %s: %s: %s", e.File, e.Location, e.Problem, recoveryAdvice)
 }
 
-// KindError means that the existing log store is not of the configured kind. Nothing was changed.
-type KindError struct {
-	// Path is the path of the log.
-	Path string
-	// Kind is the kind of the log, Wanted the configured one.
-	Kind, Wanted LogKind
-}
-
-func (e *KindError) Error() string {
-	return fmt.Sprintf("existing log %s cannot be read with --log-store %s: use --log-store %s or omit the flag",
-		e.Path, e.Wanted, e.Kind)
-}
-
 // Error is the first failure of a store. All later writes to any store of the node fail with it.
 type Error struct {
 	// Op is the operation that failed.

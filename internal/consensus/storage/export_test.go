@@ -11,11 +11,10 @@ import (
 func LeftoverOf(c LogChange) (Range, error) { return c.leftover() }
 
 // BeforeDeletion makes a raft.db call do before each deletion, which is between the two
-// transactions of a change. On another backend it does nothing.
+// transactions of a change.
 func BeforeDeletion(m Backend, do func()) {
-	if b, ok := m.(*boltBackend); ok {
-		b.store = &watchedStore{b.store, do}
-	}
+	b := m.(*boltBackend)
+	b.store = &watchedStore{b.store, do}
 }
 
 type watchedStore struct {
@@ -30,9 +29,8 @@ func (s *watchedStore) DeleteRange(first, last uint64) error {
 
 // Undecodable makes reads of a raft.db fail as if the values were not msgpack.
 func Undecodable(m Backend) {
-	if b, ok := m.(*boltBackend); ok {
-		b.store = &undecodableStore{b.store}
-	}
+	b := m.(*boltBackend)
+	b.store = &undecodableStore{b.store}
 }
 
 type undecodableStore struct{ boltStore }

@@ -26,7 +26,7 @@ import (
 // type failures records those calls.
 //
 // entries(first, last, term) makes log entries, and takeSnapshot(s, index, term, size) stores a snapshot. crashCopy
-// copies a directory as a process crash would leave it. forEachKind runs a test on both kinds of log, bolt and WAL.
+// copies a directory as a process crash would leave it.
 
 var errInjected = errors.New("input/output error")
 
@@ -138,10 +138,6 @@ func (m *model) compare(t *testing.T, s *storage.Stores) error {
 
 // No write is acknowledged after the first failure, and all earlier writes are intact.
 func TestFailStopAfterWriteError(t *testing.T) {
-	forEachKind(t, testFailStopAfterWriteError)
-}
-
-func testFailStopAfterWriteError(t *testing.T) {
 	for seed := range uint64(testsize.Pick(300, 15)) {
 		r := rand.New(rand.NewPCG(seed, 3))
 		dir := memdir.New(t)
@@ -207,9 +203,7 @@ func checkFailStop(t *testing.T, s *storage.Stores, err error, failed *failures)
 	}
 }
 
-func TestFailStopAfterReadError(t *testing.T) { forEachKind(t, testFailStopAfterReadError) }
-
-func testFailStopAfterReadError(t *testing.T) {
+func TestFailStopAfterReadError(t *testing.T) {
 	var failed failures
 	f := &faulty{failRead: 3}
 	cfg := config(t, t.TempDir())
@@ -236,10 +230,6 @@ func (m *corruptingBackend) Read(index uint64) ([]byte, error) {
 }
 
 func TestFailStopAfterCorruptRead(t *testing.T) {
-	forEachKind(t, testFailStopAfterCorruptRead)
-}
-
-func testFailStopAfterCorruptRead(t *testing.T) {
 	// Each case changes what the backend returns for entry 5.
 	var first []byte // the stored bytes of entry 1
 	for name, change := range map[string]func(uint64, []byte) []byte{
@@ -283,10 +273,6 @@ func testFailStopAfterCorruptRead(t *testing.T) {
 
 // Every call that succeeds concurrently with the failure must be durable.
 func TestFailStopWithConcurrentCalls(t *testing.T) {
-	forEachKind(t, testFailStopWithConcurrentCalls)
-}
-
-func testFailStopWithConcurrentCalls(t *testing.T) {
 	var failed failures
 	f := &faulty{failWrite: 60}
 	dir := t.TempDir()
@@ -329,10 +315,6 @@ func testFailStopWithConcurrentCalls(t *testing.T) {
 // A write that is in progress when another call fails is not acknowledged, and no call returns
 // the failure before OnFailure has returned.
 func TestFailStopCallsOnFailureFirst(t *testing.T) {
-	forEachKind(t, testFailStopCallsOnFailureFirst)
-}
-
-func testFailStopCallsOnFailureFirst(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		unblock := make(chan struct{})
 		hang := make(chan struct{})
@@ -437,28 +419,24 @@ func tear(r *rand.Rand, old, written []byte, complete bool) []byte {
 
 // Writes to a deleted file succeed, but are lost at the next start. The sleeps let the periodic check of the files run.
 func TestDeletedLogFileStopsTheStores(t *testing.T) {
-	forEachKind(t, func(t *testing.T) {
-		for name, remove := range map[string]func(path string) error{
-			"deleted":  os.Remove,
-			"replaced": func(path string) error { return errors.Join(os.Remove(path), os.WriteFile(path, nil, 0o600)) },
-		} {
-			bubble.Test(t, func(t *testing.T) {
-				cfg := config(t, t.TempDir())
-				failures := make(chan error, 1)
-				cfg.OnFailure = func(err error) { failures <- err }
-				s := open(t, cfg)
-				time.Sleep(2 * time.Second)
-				require.NoError(t, s.Logs.StoreLog(entry(1, 1)))
-				files, err := storage.LogFiles(cfg.Dir)
-				require.NoError(t, err)
-				require.NoError(t, remove(filepath.Join(cfg.Dir, slices.Min(files))))
-				time.Sleep(2 * time.Second)
-				err = s.Logs.StoreLog(entry(2, 1))
-				if _, corrupt := errors.AsType[*storage.CorruptError](err); !corrupt || len(failures) != 1 {
-					t.Errorf("StoreLog() to a %s file = %v with %d failures reported, want a CorruptError and 1",
-						name, err, len(failures))
-				}
-			})
-		}
-	})
+	for name, remove := range map[string]func(path string) error{
+		"deleted":  os.Remove,
+		"replaced": func(path string) error { return errors.Join(os.Remove(path), os.WriteFile(path, nil, 0o600)) },
+	} {
+		bubble.Test(t, func(t *testing.T) {
+			cfg := config(t, t.TempDir())
+			failures := make(chan error, 1)
+			cfg.OnFailure = func(err error) { failures <- err }
+			s := open(t, cfg)
+			time.Sleep(2 * time.Second)
+			require.NoError(t, s.Logs.StoreLog(entry(1, 1)))
+			require.NoError(t, remove(filepath.Join(cfg.Dir, storage.LogFile)))
+			time.Sleep(2 * time.Second)
+			err := s.Logs.StoreLog(entry(2, 1))
+			if _, corrupt := errors.AsType[*storage.CorruptError](err); !corrupt || len(failures) != 1 {
+				t.Errorf("StoreLog() to a %s file = %v with %d failures reported, want a CorruptError and 1",
+					name, err, len(failures))
+			}
+		})
+	}
 }

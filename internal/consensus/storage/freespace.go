@@ -87,16 +87,6 @@ func (s *freeSpace) admit(size uint64) error {
 	return nil
 }
 
-// exhausted is called when an admitted write found no space, because other files have used it. It
-// returns the [*FullError].
-func (s *freeSpace) exhausted() error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.full.Store(true) // so that the disk stays full unless slack() is free on top of the reserve
-	s.checkLocked()
-	return s.rejectLocked()
-}
-
 func (s *freeSpace) rejectLocked() error {
 	s.metrics.rejected.Inc()
 	needed := s.neededLocked()

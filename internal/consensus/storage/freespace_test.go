@@ -23,7 +23,7 @@ import (
 // "ballast" is a file that is deleted to make room in an emergency.
 //
 // entries(first, last, term) makes log entries, and takeSnapshot(s, index, term, size) stores a snapshot. crashCopy
-// copies a directory as a process crash would leave it. forEachKind runs a test on both kinds of log, bolt and WAL.
+// copies a directory as a process crash would leave it.
 
 const (
 	kib = 1 << 10
@@ -38,10 +38,6 @@ const (
 // Below the reserve, new entries and snapshots are rejected, and so is deleting a suffix, which new entries
 // would follow. Votes and deleting a prefix still work.
 func TestFullDiskRejectsOnlyGrowth(t *testing.T) {
-	forEachKind(t, testFullDiskRejectsOnlyGrowth)
-}
-
-func testFullDiskRejectsOnlyGrowth(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var free atomic.Uint64
 		free.Store(plenty)
@@ -101,10 +97,6 @@ func testFullDiskRejectsOnlyGrowth(t *testing.T) {
 // raft deletes conflicting entries, and the disk fills up before it stores their replacements. That one write must
 // succeed, or raft would continue as if the deleted entries still existed.
 func TestFullDiskAcceptsReplacementEntries(t *testing.T) {
-	forEachKind(t, testFullDiskAcceptsReplacementEntries)
-}
-
-func testFullDiskAcceptsReplacementEntries(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var free atomic.Uint64
 		free.Store(defaultFreeBytes)
@@ -125,9 +117,7 @@ func testFullDiskAcceptsReplacementEntries(t *testing.T) {
 
 // No time passes on the fake clock, so no periodic check of the disk runs. The stores must count the written bytes
 // themselves, and stop near 3 MiB: the 4 MiB of the disk, less the reserve.
-func TestReserveHoldsDuringWriteBurst(t *testing.T) { forEachKind(t, testReserveHoldsDuringWriteBurst) }
-
-func testReserveHoldsDuringWriteBurst(t *testing.T) {
+func TestReserveHoldsDuringWriteBurst(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var written atomic.Uint64
 		cfg := config(t, t.TempDir())
@@ -166,10 +156,6 @@ func TestReserveGrowsWithBatchSize(t *testing.T) {
 
 // The ballast file of 4 MiB is deleted when less than 2 MiB are free. It returns only well above the reserve.
 func TestBallastIsDeletedAndRecreated(t *testing.T) {
-	forEachKind(t, testBallastIsDeletedAndRecreated)
-}
-
-func testBallastIsDeletedAndRecreated(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var free atomic.Uint64
 		free.Store(plenty)
@@ -247,10 +233,6 @@ func TestWaitForSpaceWarnsOnceAfterDeletingTheBallast(t *testing.T) {
 }
 
 func TestFreeSpaceErrorDoesNotRejectWrites(t *testing.T) {
-	forEachKind(t, testFreeSpaceErrorDoesNotRejectWrites)
-}
-
-func testFreeSpaceErrorDoesNotRejectWrites(t *testing.T) {
 	cfg := config(t, t.TempDir())
 	cfg.Free = func(string) (uint64, error) { return 0, errInjected }
 	s := open(t, cfg)

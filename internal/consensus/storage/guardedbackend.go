@@ -5,20 +5,18 @@ import (
 	"fmt"
 	"runtime/debug"
 	"sync/atomic"
-	"syscall"
 )
 
 // Operation names for metrics and errors.
 const (
-	opOpen        = "open"
-	opWrite       = "write"
-	opPreallocate = "preallocate"
-	opRead        = "read"
-	opAppend      = "append"
-	opDelete      = "delete"
-	opFreeSpace   = "statfs"
-	opStat        = "stat"
-	opSnapshot    = "snapshot"
+	opOpen      = "open"
+	opWrite     = "write"
+	opRead      = "read"
+	opAppend    = "append"
+	opDelete    = "delete"
+	opFreeSpace = "statfs"
+	opStat      = "stat"
+	opSnapshot  = "snapshot"
 )
 
 // guardedBackend wraps the [Backend] that has the Raft log and the vote on disk, so that a node stops instead of
@@ -29,13 +27,11 @@ const (
 //     are unknown from then on.
 //   - If a call panics, that counts as a failure.
 type guardedBackend struct {
-	inner Backend
-	// preallocate allocates the disk space for a change. It is nil if the backend cannot do that.
-	preallocate func(LogChange) error
-	path        string
-	failStop    *failStop
-	watchdog    *watchdog
-	closed      atomic.Bool
+	inner    Backend
+	path     string
+	failStop *failStop
+	watchdog *watchdog
+	closed   atomic.Bool
 	// broken is set once a call has panicked. The inner backend may then hold its locks
 	// permanently, and is not called again.
 	broken atomic.Bool
@@ -60,25 +56,6 @@ func (g *guardedBackend) Read(index uint64) (value []byte, err error) {
 		return err
 	})
 	return value, err
-}
-
-// reserveSpace allocates the disk space for c in advance, if the backend can do that. next is the metadata that will
-// be written together with c. It returns false, with nothing changed, if the disk is too full.
-func (g *guardedBackend) reserveSpace(c LogChange, next *metadata) (bool, error) {
-	if g.preallocate == nil {
-		return true, nil
-	}
-	c.Metadata = next.encode()
-	enough := true
-	err := g.call(opPreallocate, func() error {
-		err := g.preallocate(c)
-		if errors.Is(err, syscall.ENOSPC) {
-			enough = false
-			err = nil // nothing was written, so this must not trip the fail-stop
-		}
-		return err
-	})
-	return enough, err
 }
 
 // call runs do under the watchdog, and trips the fail-stop if it fails or panics.

@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -26,28 +25,10 @@ import (
 // copy.
 const defaultFreeBytes = 70 << 20
 
-// forEachKind runs a test on each kind of log.
-func forEachKind(t *testing.T, test func(t *testing.T)) {
-	t.Helper()
-	for _, kind := range storage.LogKinds() {
-		t.Run(string(kind), test)
-	}
-}
-
-// kindOf returns the log kind that forEachKind put in the test's name, or bolt.
-func kindOf(t *testing.T) storage.LogKind {
-	for _, kind := range storage.LogKinds() {
-		if slices.Contains(strings.Split(t.Name(), "/"), string(kind)) {
-			return kind
-		}
-	}
-	return storage.LogBolt
-}
-
 // config returns a configuration for dir with enough free space. A storage failure fails the test.
 func config(t *testing.T, dir string) storage.Config {
 	return storage.Config{
-		Dir: dir, Log: kindOf(t), Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
+		Dir: dir, Logger: hclog.NewNullLogger(), Registry: prometheus.NewRegistry(),
 		OnFailure: func(err error) { t.Errorf("unexpected OnFailure(%v)", err) },
 		OnHang:    func(err error) { t.Errorf("unexpected OnHang(%v)", err) },
 		IsLeader:  func() bool { return false },
@@ -75,7 +56,7 @@ func crashCopy(t *testing.T, dir string) string {
 	for {
 		to := filepath.Join(t.TempDir(), "copy")
 		err := os.CopyFS(to, os.DirFS(dir))
-		if errors.Is(err, fs.ErrNotExist) { // a new segment was renamed during the copy
+		if errors.Is(err, fs.ErrNotExist) { // a file was renamed during the copy
 			require.NoError(t, os.RemoveAll(to))
 			continue
 		}
@@ -208,4 +189,9 @@ type failures struct {
 func (f *failures) onFailure(err error) {
 	f.count.Add(1)
 	f.err.Store(&err)
+}
+
+func isCorrupt(err error) bool {
+	_, ok := errors.AsType[*storage.CorruptError](err)
+	return ok
 }

@@ -42,7 +42,7 @@ func (r *Report) Empty() bool { return r.LogErr == nil && r.Last == 0 && r.Cover
 // cannot be read. Corruption is recorded in the report, not returned as an error.
 func Inspect(dir string) (*Report, error) {
 	report := &Report{}
-	scanned, err := scanLog(dir)
+	scanned, err := scanBolt(filepath.Join(dir, LogFile))
 	_, corrupt := errors.AsType[*CorruptError](err)
 	if err != nil && !corrupt {
 		return nil, err
@@ -50,7 +50,7 @@ func Inspect(dir string) (*Report, error) {
 
 	report.LogErr = err
 	if scanned.metadata != nil {
-		report.read(scanned)
+		report.read(scanned.scanResult)
 	}
 
 	snapshotDir := filepath.Join(dir, snapshotsDir)

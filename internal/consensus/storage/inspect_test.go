@@ -38,6 +38,20 @@ func tree(t *testing.T, dir string) map[string]string {
 	return found
 }
 
+// checkUnchanged fails the test if dir differs from an earlier result of tree.
+func checkUnchanged(t *testing.T, dir string, want map[string]string) {
+	t.Helper()
+	got := tree(t, dir)
+	if len(got) != len(want) {
+		t.Errorf("file count changed from %d to %d", len(want), len(got))
+	}
+	for path, content := range want {
+		if got[path] != content {
+			t.Errorf("%s was changed", path)
+		}
+	}
+}
+
 // inspect inspects dir and fails the test if that changed anything.
 func inspect(t *testing.T, dir string) *storage.Report {
 	t.Helper()
@@ -48,9 +62,7 @@ func inspect(t *testing.T, dir string) *storage.Report {
 	return report
 }
 
-func TestInspect(t *testing.T) { forEachKind(t, testInspect) }
-
-func testInspect(t *testing.T) {
+func TestInspect(t *testing.T) {
 	o := newOriginal(t)
 	require.NoError(t, os.Mkdir(filepath.Join(o.dir, "snapshots", "9-99-1.tmp"), 0o700))
 	r := inspect(t, o.dir)
@@ -109,9 +121,7 @@ func TestInspectNamesTheFirstCorruptEntry(t *testing.T) {
 	assert.Error(t, r.Snapshots[1].Corruption)
 }
 
-func TestInspectRequiresStoppedNode(t *testing.T) { forEachKind(t, testInspectRequiresStoppedNode) }
-
-func testInspectRequiresStoppedNode(t *testing.T) {
+func TestInspectRequiresStoppedNode(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, config(t, dir))
 	if _, err := storage.Inspect(dir); err == nil {
@@ -130,9 +140,7 @@ func testInspectRequiresStoppedNode(t *testing.T) {
 	}
 }
 
-func TestStoresRejectCallsAfterClose(t *testing.T) { forEachKind(t, testStoresRejectCallsAfterClose) }
-
-func testStoresRejectCallsAfterClose(t *testing.T) {
+func TestStoresRejectCallsAfterClose(t *testing.T) {
 	s := open(t, config(t, t.TempDir()))
 	require.NoError(t, s.Logs.StoreLogs(entries(1, 3, 1)))
 	closeStores(t, s)

@@ -32,7 +32,6 @@ type LogStore interface {
 // It is safe for concurrent use. Reads do not wait for writes.
 type logStore struct {
 	store    *store
-	guard    *guardedBackend
 	space    *freeSpace
 	isLeader func() bool
 	// replacing is set from when a follower deletes the entries that conflict with the leader's log, until it has
@@ -83,7 +82,7 @@ func (l *logStore) Append(logs []*raft.Log, accepted func()) error {
 	}
 
 	if !l.mustAcceptLocked(logs) {
-		if err := l.reserveSpace(c, next); err != nil {
+		if err := l.space.admit(c.putBytes()); err != nil {
 			return err
 		}
 	}
@@ -104,24 +103,6 @@ func (l *logStore) Append(logs []*raft.Log, accepted func()) error {
 func (l *logStore) mustAcceptLocked(logs []*raft.Log) bool {
 	isLeaderConfiguration := len(logs) == 1 && logs[0].Type == raft.LogConfiguration && l.isLeader()
 	return isLeaderConfiguration || l.replacing
-}
-
-// reserveSpace returns an error if there is no disk space for the change c and the new metadata record next.
-func (l *logStore) reserveSpace(c LogChange, next *metadata) error {
-	size := uint64(0)
-	for _, e := range c.Put {
-		size += uint64(len(e.Value))
-	}
-	if err := l.space.admit(size); err != nil {
-		return err
-	}
-
-	// l.space only estimates. The wal backend also allocates the space, and can find that it is gone.
-	enough, err := l.guard.reserveSpace(c, next)
-	if err == nil && !enough {
-		err = l.space.exhausted()
-	}
-	return err
 }
 
 // planAppendLocked returns the change that appends logs, and the new metadata record. It writes nothing.

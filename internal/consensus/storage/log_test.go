@@ -9,15 +9,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
-// forEachKind runs a test on each kind of log store. entries(first, last, term) makes log entries, and checkLog
+// entries(first, last, term) makes log entries, and checkLog
 // compares the whole log. takeSnapshot(s, index, term, size) stores a snapshot, which allows deleting the entries up to
 // index. crashCopy copies a directory as a process crash would leave it.
 
-func TestLogRoundTrip(t *testing.T) { forEachKind(t, testLogRoundTrip) }
-
-func testLogRoundTrip(t *testing.T) {
+func TestLogRoundTrip(t *testing.T) {
 	dir := t.TempDir()
 	logs := []*raft.Log{
 		{Index: 1, Term: 1, Type: raft.LogConfiguration, Data: []byte("members")},
@@ -38,9 +37,7 @@ func testLogRoundTrip(t *testing.T) {
 	checkLog(t, open(t, config(t, dir)).Logs, logs)
 }
 
-func TestLogTruncatesPrefixAndSuffix(t *testing.T) { forEachKind(t, testLogTruncatesPrefixAndSuffix) }
-
-func testLogTruncatesPrefixAndSuffix(t *testing.T) {
+func TestLogTruncatesPrefixAndSuffix(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, config(t, dir))
 	require.NoError(t, s.Logs.StoreLogs(entries(1, 20, 1)))
@@ -70,9 +67,7 @@ func testLogTruncatesPrefixAndSuffix(t *testing.T) {
 }
 
 // A snapshot at index 100 overtakes a log of entries 1 to 5. Appending entry 101 must drop those, to avoid a gap.
-func TestLogBehindASnapshotIsReplaced(t *testing.T) { forEachKind(t, testLogBehindASnapshotIsReplaced) }
-
-func testLogBehindASnapshotIsReplaced(t *testing.T) {
+func TestLogBehindASnapshotIsReplaced(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, config(t, dir))
 	require.NoError(t, s.Logs.StoreLogs(entries(1, 5, 1)))
@@ -84,9 +79,7 @@ func testLogBehindASnapshotIsReplaced(t *testing.T) {
 	checkLog(t, s.Logs, entries(101, 102, 2))
 }
 
-func TestLogRejectsGaps(t *testing.T) { forEachKind(t, testLogRejectsGaps) }
-
-func testLogRejectsGaps(t *testing.T) {
+func TestLogRejectsGaps(t *testing.T) {
 	for name, write := range map[string]func(*storage.Stores) error{
 		"gap":              func(s *storage.Stores) error { return s.Logs.StoreLog(entry(12, 1)) },
 		"gap within batch": func(s *storage.Stores) error { return s.Logs.StoreLogs([]*raft.Log{entry(11, 1), entry(13, 1)}) },
@@ -120,4 +113,13 @@ func testLogRejectsGaps(t *testing.T) {
 	if err := s.Logs.DeleteRange(1, 5); err != nil {
 		t.Errorf("DeleteRange() on an empty log = %v, want nil", err)
 	}
+}
+
+func TestLogOfManyEntriesReopens(t *testing.T) {
+	dir := t.TempDir()
+	long := entries(1, testsize.Pick[uint64](20_000, 5000), 1)
+	s := open(t, config(t, dir))
+	require.NoError(t, s.Logs.StoreLogs(long))
+	closeStores(t, s)
+	checkLog(t, open(t, config(t, dir)).Logs, long)
 }

@@ -36,7 +36,7 @@ func (m *metadata) hasEntry(index uint64) bool { return Range{m.first, m.last}.h
 //	snapshotIndex   8
 //	stable          each key and its value, ascending by key; both are preceded by a length of 2 bytes
 //
-// The record itself does not show whether it is the newest one. The backend checks that: for raft.db, see [seal].
+// The record itself does not show whether it is the newest one. The backend checks that with a [seal].
 
 const (
 	metadataFormat     = 1

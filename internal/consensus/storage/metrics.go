@@ -73,8 +73,8 @@ func (m *metrics) register(s *Stores) error {
 		gauge("leasenode_disk_free_bytes",
 			"Free bytes on the disk of the data directory; NaN if unknown.",
 			s.space.freeBytes),
-		gauge("leasenode_log_bytes", "Size on disk of the raft log's files.", func() float64 {
-			return float64(s.store.bytes())
+		gauge("leasenode_log_bytes", "Size on disk of the raft log.", func() float64 {
+			return float64(sizeOf(s.store.path))
 		}),
 		gauge("leasenode_log_entries", "Entries in the raft log.", func() float64 {
 			if h := s.store.metadata(); h.first > 0 {

@@ -18,9 +18,7 @@ import (
 //
 // m.covered is the index of the newest snapshot. Like raft, the test deletes a prefix of the log only up to that index,
 // and a suffix only after it.
-func TestStoresMatchModel(t *testing.T) { forEachKind(t, testStoresMatchModel) }
-
-func testStoresMatchModel(t *testing.T) {
+func TestStoresMatchModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		dir := memdir.New(t)
 		reopen := func() *storage.Stores {

@@ -22,11 +22,8 @@ type Config struct {
 	// Initialized means that the directory had a log before. If the log is missing, Open then returns a
 	// [*CorruptError]; otherwise it creates one.
 	Initialized bool
-	// Log selects the log format. If an existing log has a different format, Open returns a
-	// [*KindError].
-	Log      LogKind
-	Logger   hclog.Logger
-	Registry prometheus.Registerer
+	Logger      hclog.Logger
+	Registry    prometheus.Registerer
 
 	// OnFailure is called once, with an [*Error], when a write, an fsync or a read has failed.
 	// The goroutine that got the error calls it, before the error is returned to any caller.
@@ -73,7 +70,7 @@ func (c Config) validate() error {
 	if c.Dir == "" || !hasReporting || !hasCallbacks {
 		return errors.New("storage: Dir, Logger, Registry, OnFailure, OnHang and IsLeader must be set")
 	}
-	return c.Log.valid()
+	return nil
 }
 
 // Stores holds the open stores of a node. All of them are safe for concurrent use.
@@ -90,7 +87,7 @@ type Stores struct {
 	guard     *guardedBackend
 	store     *store
 	snapshots *snapshotStore
-	checkLog  func() error // fails if a file of the log was deleted or replaced
+	checkLog  func() error // fails if the log was deleted or replaced
 
 	stop      chan struct{}
 	wg        sync.WaitGroup
@@ -99,9 +96,8 @@ type Stores struct {
 }
 
 // Open verifies and opens the storage in a directory. It returns an error, with nothing
-// changed, if the log is corrupt ([*CorruptError]) or has a different kind from the configured one
-// ([*KindError]), or if there is a gap between the snapshots and the log ([*GapError]). A corrupt
-// snapshot is skipped if the one before it and the log have all entries.
+// changed, if the log is corrupt ([*CorruptError]), or if there is a gap between the snapshots and the
+// log ([*GapError]). A corrupt snapshot is skipped if the one before it and the log have all entries.
 func Open(cfg Config) (*Stores, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
@@ -154,17 +150,17 @@ func (s *Stores) checkFilesLoop() {
 //	s.Logs, s.Stable  raft's interfaces for the entries, and for the term and vote
 //	s.store           serializes the writes of both, and adds the metadata record to each write
 //	s.guard           stops the node if a call fails or hangs
-//	o.backend         the file raft.db or the directory wal
+//	o.backend         the file raft.db
 //
 // The [metadata] record holds the term and vote, the range of the log, and the index of the newest snapshot. It says
 // what the disk must have, so that lost data is detected.
 func (s *Stores) openLog(cfg Config) error {
-	path, kind, err := findOrCreateLog(cfg)
-	if err != nil {
+	path := filepath.Join(cfg.Dir, LogFile)
+	if err := ensureLog(cfg, path); err != nil {
 		return err
 	}
 
-	o, err := openKind(path, kind)
+	o, err := openBolt(path)
 	if err != nil {
 		return err
 	}
@@ -172,17 +168,11 @@ func (s *Stores) openLog(cfg Config) error {
 		o.backend = cfg.Wrap(o.backend)
 	}
 
-	s.guard = &guardedBackend{
-		inner:       o.backend,
-		preallocate: o.preallocate,
-		path:        path,
-		failStop:    s.failStop,
-		watchdog:    s.watchdog,
-	}
-	s.store = &store{backend: s.guard, path: path, bytes: o.bytes, failStop: s.failStop}
-	s.checkLog = o.checkFiles
-	s.store.newest.Store(o.scan.metadata)
-	s.Logs = &logStore{store: s.store, guard: s.guard, space: s.space, isLeader: cfg.IsLeader}
+	s.guard = &guardedBackend{inner: o.backend, path: path, failStop: s.failStop, watchdog: s.watchdog}
+	s.store = &store{backend: s.guard, path: path, failStop: s.failStop}
+	s.checkLog = func() error { return checkLinked(path, o.file) }
+	s.store.newest.Store(o.metadata)
+	s.Logs = &logStore{store: s.store, space: s.space, isLeader: cfg.IsLeader}
 	s.Stable = &stableStore{store: s.store}
 	return nil
 }

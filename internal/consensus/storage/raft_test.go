@@ -138,9 +138,7 @@ func apply(t *testing.T, peers []*peer, n int) {
 
 // A follower that lags behind the start of the leader's log receives a snapshot, and then
 // entries that leave a gap after its own log.
-func TestRaftContinuesAfterASnapshot(t *testing.T) { forEachKind(t, testRaftContinuesAfterASnapshot) }
-
-func testRaftContinuesAfterASnapshot(t *testing.T) {
+func TestRaftContinuesAfterASnapshot(t *testing.T) {
 	dirs := []string{memdir.New(t), memdir.New(t), memdir.New(t)}
 	peers := startPeers(t, dirs)
 	apply(t, peers, 10)

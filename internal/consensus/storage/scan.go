@@ -5,8 +5,8 @@ import (
 	"fmt"
 )
 
-// scanResult verifies the entries of a log against its metadata record, and holds the result. Both kinds of
-// log use it: they call begin with the record, addEntry for each entry in order, and then finish.
+// scanResult verifies the entries of a log against its metadata record, and holds the result. [boltScan]
+// calls begin with the record, addEntry for each entry in order, and then finish.
 type scanResult struct {
 	// metadata is the metadata record, nil until it was read.
 	metadata *metadata

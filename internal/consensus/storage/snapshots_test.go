@@ -18,7 +18,7 @@ import (
 // The stores retain the two newest intact snapshots.
 //
 // entries(first, last, term) makes log entries, and takeSnapshot(s, index, term, size) stores a snapshot. crashCopy
-// copies a directory as a process crash would leave it. forEachKind runs a test on both kinds of log, bolt and WAL.
+// copies a directory as a process crash would leave it.
 
 // usable returns the indexes of the snapshots that List returns.
 func usable(t *testing.T, s *storage.Stores) []uint64 {
@@ -46,9 +46,7 @@ func beginSnapshot(s *storage.Stores, index uint64) (raft.SnapshotSink, error) {
 	return s.Snapshots.Create(version, index, term, raft.Configuration{}, configurationIndex, trans)
 }
 
-func TestSnapshotRoundTrip(t *testing.T) { forEachKind(t, testSnapshotRoundTrip) }
-
-func testSnapshotRoundTrip(t *testing.T) {
+func TestSnapshotRoundTrip(t *testing.T) {
 	dir := t.TempDir()
 	cfg := config(t, dir)
 	s := open(t, cfg)
@@ -79,10 +77,6 @@ func testSnapshotRoundTrip(t *testing.T) {
 }
 
 func TestSnapshotIsSkippedIfIncomplete(t *testing.T) {
-	forEachKind(t, testSnapshotIsSkippedIfIncomplete)
-}
-
-func testSnapshotIsSkippedIfIncomplete(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, config(t, dir))
 	require.NoError(t, s.Logs.StoreLogs(entries(1, 40, 1)))
@@ -123,10 +117,6 @@ func checkNoUnfinished(t *testing.T, dir string) {
 }
 
 func TestSnapshotCancelRemovesFiles(t *testing.T) {
-	forEachKind(t, testSnapshotCancelRemovesFiles)
-}
-
-func testSnapshotCancelRemovesFiles(t *testing.T) {
 	cfg := config(t, t.TempDir())
 	s := open(t, cfg)
 	require.NoError(t, s.Logs.StoreLogs(entries(1, 40, 1)))
@@ -148,10 +138,6 @@ func testSnapshotCancelRemovesFiles(t *testing.T) {
 // A snapshot at index 90, beyond the end of the log, can only come from the leader. So its cancellation counts as a
 // failure to receive a snapshot, not to take one.
 func TestSnapshotFailuresAreCountedBySource(t *testing.T) {
-	forEachKind(t, testSnapshotFailuresAreCountedBySource)
-}
-
-func testSnapshotFailuresAreCountedBySource(t *testing.T) {
 	cfg := config(t, t.TempDir())
 	s := open(t, cfg)
 	require.NoError(t, s.Logs.StoreLogs(entries(1, 40, 1)))
@@ -167,10 +153,6 @@ func testSnapshotFailuresAreCountedBySource(t *testing.T) {
 
 // Corrupt snapshots do not count toward the number retained.
 func TestSnapshotRetentionIgnoresCorruptSnapshots(t *testing.T) {
-	forEachKind(t, testSnapshotRetentionIgnoresCorruptSnapshots)
-}
-
-func testSnapshotRetentionIgnoresCorruptSnapshots(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, config(t, dir))
 	require.NoError(t, s.Logs.StoreLogs(entries(1, 40, 1)))
@@ -194,10 +176,6 @@ func testSnapshotRetentionIgnoresCorruptSnapshots(t *testing.T) {
 }
 
 func TestSnapshotOlderThanLatestIsRejected(t *testing.T) {
-	forEachKind(t, testSnapshotOlderThanLatestIsRejected)
-}
-
-func testSnapshotOlderThanLatestIsRejected(t *testing.T) {
 	s := open(t, config(t, t.TempDir()))
 	require.NoError(t, s.Logs.StoreLogs(entries(1, 40, 1)))
 	_, err := takeSnapshot(s, 30, 1, 100)
@@ -214,9 +192,7 @@ func testSnapshotOlderThanLatestIsRejected(t *testing.T) {
 //	SnapshotIndex  the index of the newest snapshot that was ever finished, which is higher if that one was lost
 //
 // The usable snapshot and the log must together have no hole, and reach at least SnapshotIndex.
-func TestCheckGap(t *testing.T) { forEachKind(t, testCheckGap) }
-
-func testCheckGap(t *testing.T) {
+func TestCheckGap(t *testing.T) {
 	for _, c := range []struct {
 		name     string
 		extent   storage.Contents
@@ -271,9 +247,7 @@ func testCheckGap(t *testing.T) {
 
 // The log begins at 21, with snapshots at 10 and 30. Losing the first is harmless. Without the second, entries 11 to 20
 // are missing, and Open must fail, or raft would continue with the older state.
-func TestOpenReportsLostSnapshotAsGap(t *testing.T) { forEachKind(t, testOpenReportsLostSnapshotAsGap) }
-
-func testOpenReportsLostSnapshotAsGap(t *testing.T) {
+func TestOpenReportsLostSnapshotAsGap(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, config(t, dir))
 	require.NoError(t, s.Logs.StoreLogs(entries(1, 40, 1)))

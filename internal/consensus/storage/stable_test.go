@@ -9,11 +9,8 @@ import (
 // raft stores a vote in two writes: first LastVoteTerm, then LastVoteCand. A crash between them would pair the new term
 // with the previous candidate. So the store must hold the first write back, and store both together.
 //
-// setTerm writes the current term, and castVote makes both writes of a vote. forEachKind runs a test on both kinds of
-// log store.
-func TestVoteIsWrittenAtomically(t *testing.T) { forEachKind(t, testVoteIsWrittenAtomically) }
-
-func testVoteIsWrittenAtomically(t *testing.T) {
+// setTerm writes the current term, and castVote makes both writes of a vote.
+func TestVoteIsWrittenAtomically(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, config(t, dir))
 	wantVote := func(want vote) {
@@ -56,9 +53,7 @@ func testVoteIsWrittenAtomically(t *testing.T) {
 }
 
 // A missing key is "not found", an empty value is not a number, and keys and values have size limits.
-func TestStableValues(t *testing.T) { forEachKind(t, testStableValues) }
-
-func testStableValues(t *testing.T) {
+func TestStableValues(t *testing.T) {
 	s := open(t, config(t, t.TempDir()))
 	for _, get := range []func() error{
 		func() error { _, err := s.Stable.Get([]byte("k")); return err },

@@ -11,10 +11,8 @@ import (
 // store is the layer between the backend and raft's log store and stable store, which holds the vote. Both of those
 // change the same metadata record, so this layer serializes their writes. It also verifies each entry that is read.
 type store struct {
-	backend Backend
-	path    string
-	// bytes returns the size of the log on disk.
-	bytes    func() int64
+	backend  Backend
+	path     string
 	failStop *failStop
 
 	// writing is held during a write. Reading s.newest does not need it, so a write that hangs does not block readers

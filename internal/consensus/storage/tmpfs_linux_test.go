@@ -23,7 +23,7 @@ import (
 //     write its vote.
 //
 // Unless a test sets cfg.Free to nil, that function fakes the free space, so a write can run into a real ENOSPC.
-// entry(index, term) and entries(first, last, term) make log entries. forEachKind runs a test on both kinds of log.
+// entry(index, term) and entries(first, last, term) make log entries.
 
 // smallDisk mounts a small file system. It skips the test if this process is not allowed to.
 func smallDisk(t *testing.T, options string) string {
@@ -69,9 +69,7 @@ func refillDisk(t *testing.T, dir string) {
 	require.NoError(t, f.Close())
 }
 
-func TestRealDiskFillsAndRecovers(t *testing.T) { forEachKind(t, testRealDiskFillsAndRecovers) }
-
-func testRealDiskFillsAndRecovers(t *testing.T) {
+func TestRealDiskFillsAndRecovers(t *testing.T) {
 	dir := smallDisk(t, "size=40m")
 	cfg := config(t, dir)
 	cfg.Free = nil
@@ -129,7 +127,7 @@ func testRealDiskFillsAndRecovers(t *testing.T) {
 	closeStores(t, reopened)
 }
 
-// If a write to the bolt log runs into ENOSPC, the node stops. When there is space again, it starts with everything
+// If a write to the log runs into ENOSPC, the node stops. When there is space again, it starts with everything
 // that it has acknowledged.
 func TestRealDiskENOSPCStopsBolt(t *testing.T) {
 	dir := smallDisk(t, "size=24m")
@@ -163,48 +161,8 @@ func TestRealDiskENOSPCStopsBolt(t *testing.T) {
 	closeStores(t, reopened)
 }
 
-// The WAL preallocates its segment files, so it runs into ENOSPC before it has changed anything. The node continues to
-// run, and can vote.
-func TestRealDiskENOSPCDoesNotStopWAL(t *testing.T) {
-	t.Run(string(storage.LogWAL), func(t *testing.T) {
-		dir := smallDisk(t, "size=24m")
-		cfg := config(t, dir)
-		// cfg.Free keeps reporting free space, like a stale check, so only a write sees ENOSPC.
-		cfg.Reserve = 1
-		s := open(t, cfg)
-		require.NoError(t, s.Logs.StoreLogs(entries(1, 50, 1)))
-		release := fillDisk(t, dir)
-		var err error
-		last := uint64(50)
-		for err == nil {
-			err = s.Logs.StoreLog(entry(last+1, 1))
-			if err == nil {
-				last++
-			}
-		}
-		if _, ok := errors.AsType[*storage.FullError](err); !ok || s.Err() != nil || last < 80 {
-			t.Fatalf("after %d entries: StoreLog() = %v, want a FullError after at least 80", last, err)
-		}
-		for term := uint64(2); term < 12; term++ {
-			require.NoError(t, setTerm(s, term))
-			require.NoError(t, castVote(s, term, "n2"))
-		}
-		release()
-		polltest.Eventually(t, time.Minute, "the disk to have space", func() bool { return !s.Full() })
-		require.NoError(t, s.Logs.StoreLogs(entries(last+1, last+500, 1)))
-		closeStores(t, s)
-		reopened := open(t, config(t, dir))
-		checkLog(t, reopened.Logs, entries(1, last+500, 1))
-		closeStores(t, reopened)
-	})
-}
-
 // Nothing depends on a snapshot before it is finished, so ENOSPC only cancels it.
 func TestRealDiskENOSPCCancelsSnapshot(t *testing.T) {
-	forEachKind(t, testRealDiskENOSPCCancelsSnapshot)
-}
-
-func testRealDiskENOSPCCancelsSnapshot(t *testing.T) {
 	dir := smallDisk(t, "size=8m")
 	cfg := config(t, dir)
 	cfg.Reserve = 1

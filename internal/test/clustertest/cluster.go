@@ -32,8 +32,6 @@ type Cluster struct {
 	Nodes []proccluster.Node
 	Peers string
 	Flags func(node int) []string
-	// LogStores are --log-store values, assigned round-robin. Empty selects the default.
-	LogStores []string
 	// Options are those of the clients that Dial returns.
 	Options []client.Option
 	// Command, unless it is nil, replaces the command of a node.
@@ -95,9 +93,6 @@ func (c *Cluster) Start(node int) *proccluster.Process {
 	c.T.Helper()
 	n := c.Nodes[node]
 	var flags []string
-	if kinds := len(c.LogStores); kinds > 0 {
-		flags = append(flags, "--log-store", c.LogStores[node%kinds])
-	}
 	if c.Flags != nil {
 		flags = append(flags, c.Flags(node)...)
 	}

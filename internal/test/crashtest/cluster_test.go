@@ -3,7 +3,6 @@ package crashtest_test
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"os"
 	"strings"
@@ -23,8 +22,6 @@ var binaries proctest.Binaries
 // nodeEnv turns the test binary into a node whose disk hangs on SIGUSR1 and fails on SIGUSR2.
 const nodeEnv = "CRASHTEST_NODE"
 
-var logStore = flag.String("log-store", "", "log store of all nodes, bolt or wal; empty for a mix")
-
 func TestMain(m *testing.M) {
 	if os.Getenv(nodeEnv) != "" {
 		os.Exit(serveFaulty(os.Args[1:]))
@@ -41,15 +38,10 @@ func TestMain(m *testing.M) {
 // cluster is a cluster of processes under test.
 type cluster struct{ *clustertest.Cluster }
 
-// newCluster returns an unstarted cluster. Its nodes alternate log stores, so every test covers both.
+// newCluster returns an unstarted cluster.
 func newCluster(t *testing.T, n int) *cluster {
 	t.Helper()
-	c := &cluster{clustertest.New(t, binaries.Leasenode(t), n)}
-	c.LogStores = []string{"wal", "bolt"}
-	if *logStore != "" {
-		c.LogStores = []string{*logStore}
-	}
-	return c
+	return &cluster{clustertest.New(t, binaries.Leasenode(t), n)}
 }
 
 // startCluster returns a cluster that serves.

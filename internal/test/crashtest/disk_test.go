@@ -86,7 +86,7 @@ func startFaulty(t *testing.T) (*cluster, *load, int) {
 		n := c.Nodes[i]
 		return proccluster.Command{
 			Path: os.Args[0],
-			Args: []string{n.ID, n.DataDir, n.PeerAddr, n.APIAddr, c.Peers, c.LogStores[i%len(c.LogStores)]},
+			Args: []string{n.ID, n.DataDir, n.PeerAddr, n.APIAddr, c.Peers},
 			Env:  append(os.Environ(), nodeEnv+"=1"),
 		}
 	}

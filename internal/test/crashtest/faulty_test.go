@@ -19,7 +19,7 @@ import (
 // serveFaulty is the main function of a node on a faulty disk, which SIGUSR1 makes hang, and SIGUSR2 makes fail. It
 // returns the exit code.
 func serveFaulty(args []string) int {
-	id, dataDir, peerAddr, apiAddr, peerList, logStore := args[0], args[1], args[2], args[3], args[4], args[5]
+	id, dataDir, peerAddr, apiAddr, peerList := args[0], args[1], args[2], args[3], args[4]
 	peers, err := node.ParsePeers(peerList)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -45,7 +45,6 @@ func serveFaulty(args []string) int {
 		PeerAddr: peerAddr,
 		APIAddr:  apiAddr,
 		Cluster:  peers,
-		LogStore: storage.LogKind(logStore),
 	}
 	n, err := node.Open(context.Background(), cfg, deps)
 	if err != nil {

@@ -19,24 +19,20 @@ func TestStartupDoesNotRetainLogInMemory(t *testing.T) {
 	if testing.Short() {
 		t.Skip("writes 100 MiB; TestLogSizeIsLimited covers the limits")
 	}
-	for _, store := range []string{"bolt", "wal"} {
-		t.Run(store, func(t *testing.T) {
-			c := newCluster(t, 1)
-			c.Flags = func(int) []string {
-				return []string{"--log-store", store, "--snapshot-mib", "8", "--log-tail-mib", "1000"}
-			}
-			c.StartAll()
-			c.AwaitServing()
-			writeLog(c, 100<<20)
-			c.Kill(0)
-			p := c.Start(0)
-			c.AwaitServing()
-			rssMiB := anonRSSKiB(t, p.PID()) >> 10
-			t.Logf("anonymous RSS after startup: %d MiB", rssMiB)
-			if rssMiB > 90 {
-				t.Error("anonymous RSS exceeds 90 MiB: the log was retained")
-			}
-		})
+	c := newCluster(t, 1)
+	c.Flags = func(int) []string {
+		return []string{"--snapshot-mib", "8", "--log-tail-mib", "1000"}
+	}
+	c.StartAll()
+	c.AwaitServing()
+	writeLog(c, 100<<20)
+	c.Kill(0)
+	p := c.Start(0)
+	c.AwaitServing()
+	rssMiB := anonRSSKiB(t, p.PID()) >> 10
+	t.Logf("anonymous RSS after startup: %d MiB", rssMiB)
+	if rssMiB > 90 {
+		t.Error("anonymous RSS exceeds 90 MiB: the log was retained")
 	}
 }
 

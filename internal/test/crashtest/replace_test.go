@@ -33,8 +33,7 @@ func TestReplaceAllNodesFiveTimes(t *testing.T) {
 	// now on, a node that starts on machine k joins through the newest member, which is on the machine before k.
 	c.Command = func(k int) proccluster.Command {
 		newest := c.Nodes[(k+len(c.Nodes)-1)%len(c.Nodes)]
-		logStore := c.LogStores[k%len(c.LogStores)]
-		args := c.Nodes[k].JoinArgs([]proccluster.Node{newest}, "--log-store", logStore)
+		args := c.Nodes[k].JoinArgs([]proccluster.Node{newest})
 		return proccluster.Command{Path: c.Binary, Args: args}
 	}
 

@@ -116,7 +116,6 @@ func TestValidateReportsAllErrors(t *testing.T) {
 		Cluster:      []node.Peer{{ID: "n2", Addr: "c"}, {ID: "n2", Addr: "10.0.0.2:0"}},
 		Dial:         []node.Peer{{ID: "n3", Addr: "d"}},
 		MaxKeys:      1 << 63,
-		LogStore:     "paper",
 		OTLPEndpoint: "collector:4317",
 	}
 	first := cfg.Validate()
@@ -128,7 +127,7 @@ func TestValidateReportsAllErrors(t *testing.T) {
 		`id: the name "N1"`, `peer-addr: "p"`, `api-addr: "a"`, "data-dir: is required",
 		`peer-listen: "pl"`, `api-listen: "al"`, `metrics-addr: "h"`, "max-keys is ",
 		`cluster: "c"`, `cluster: the port of "10.0.0.2:0"`, `cluster: lists "n2" twice`, `dial: "d"`,
-		`log-store: unknown log store "paper"`, `otlp-endpoint: invalid collector URL "collector:4317"`,
+		`otlp-endpoint: invalid collector URL "collector:4317"`,
 	} {
 		_, after, found := strings.Cut(rest, wantErr)
 		if !found {

@@ -21,13 +21,12 @@ import (
 	"github.com/leasenode/leasenode/admin/backup"
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
 )
 
-// golden has one directory per release. For each log store it holds a stopped node's data directory
-// (STORE.tar.gz), its backup (STORE.backup) and their expected content (STORE.json). Newer binaries
+// golden has one directory per release. It holds a stopped node's data directory
+// (node.tar.gz), its backup (node.backup) and their expected content (node.json). Newer binaries
 // must read them all, so never change them. Add a release with:
 //
 //	go test ./internal/test/integration -run TestWriteGoldenDirectories -golden vX.Y.Z
@@ -43,16 +42,16 @@ type content struct {
 	History   []lease.HistoryEntry
 }
 
-// goldenContent is the format of STORE.json.
+// goldenContent is the format of node.json.
 type goldenContent struct {
 	Backup backup.Summary
 	content
 }
 
-// forEachGolden runs test for each release and log store. path has no extension.
+// forEachGolden runs test for each release. path has no extension.
 func forEachGolden(t *testing.T, test func(t *testing.T, path string, want goldenContent)) {
 	files, err := filepath.Glob(golden + "/*/*.json")
-	if err != nil || len(files) < len(storage.LogKinds()) {
+	if err != nil || len(files) == 0 {
 		t.Fatalf("golden data is missing: found %v, %v", files, err)
 	}
 	for _, file := range files {
@@ -158,27 +157,24 @@ func TestWriteGoldenDirectories(t *testing.T) {
 	if err := os.Mkdir(dir, 0o755); err != nil {
 		t.Fatalf("golden data is never overwritten: %v", err)
 	}
-	for _, kind := range storage.LogKinds() {
-		c := newCluster(t, 1)
-		c.configure = func(cfg *node.Config, _ *node.Deps) {
-			cfg.LogStore = kind
-			cfg.SnapshotMiB = 1
-			cfg.LogTailMiB = 1
-		}
-		c.startAll()
-		// Put every kind of mutation both into a snapshot and into the log after it, to cover both formats.
-		c.mutateAll("snapshot/", 1000)
-		c.fillUntilSnapshot()
-		c.mutateAll("log/", 2000)
-		path := filepath.Join(dir, string(kind))
-		summary, err := backup.Save(path+".backup", func(w io.Writer) error {
-			return c.dial().Backup(c.within(time.Minute), w)
-		})
-		require.NoError(t, err)
-		require.NoError(t, os.WriteFile(path+".json", encode(t, goldenContent{summary, c.content()}), 0o644))
-		c.Stop(0)
-		pack(t, filepath.Join(c.Dir, "n1"), path+".tar.gz")
+	c := newCluster(t, 1)
+	c.configure = func(cfg *node.Config, _ *node.Deps) {
+		cfg.SnapshotMiB = 1
+		cfg.LogTailMiB = 1
 	}
+	c.startAll()
+	// Put every kind of mutation both into a snapshot and into the log after it, to cover both formats.
+	c.mutateAll("snapshot/", 1000)
+	c.fillUntilSnapshot()
+	c.mutateAll("log/", 2000)
+	path := filepath.Join(dir, "node")
+	summary, err := backup.Save(path+".backup", func(w io.Writer) error {
+		return c.dial().Backup(c.within(time.Minute), w)
+	})
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(path+".json", encode(t, goldenContent{summary, c.content()}), 0o644))
+	c.Stop(0)
+	pack(t, filepath.Join(c.Dir, "n1"), path+".tar.gz")
 }
 
 // mutateAll applies every kind of mutation to keys with prefix, and sets max-keys. Afterwards, all

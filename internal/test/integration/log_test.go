@@ -2,7 +2,6 @@ package integration_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -18,7 +17,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/peer"
-	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
 	"github.com/leasenode/leasenode/raftnet"
@@ -233,43 +231,6 @@ func TestMembershipSurvivesLogCompaction(t *testing.T) {
 		status, err := c.dial().Status(ctx)
 		return err == nil && len(status.Members) == 3 && status.Members[follower].Role == "learner"
 	})
-}
-
-// A node restarts with another --log-store than its data has. The error names the right value, and the data stays
-// intact.
-func TestLogStoreMismatchFailsStartup(t *testing.T) {
-	for _, kind := range storage.LogKinds() {
-		t.Run(string(kind), func(t *testing.T) {
-			t.Parallel()
-			c := newCluster(t, 1)
-			wanted := kind // the value of --log-store at the next start
-			c.configure = func(cfg *node.Config, _ *node.Deps) { cfg.LogStore = wanted }
-			c.startAll()
-			granted, err := c.dial(0).Acquire(c.within(time.Minute), lease.AcquireRequest{
-				Key:   "k",
-				Owner: "o",
-				TTL:   time.Hour,
-			})
-			require.NoError(t, err)
-			c.Stop(0)
-			for _, wanted = range storage.LogKinds() {
-				if wanted == kind {
-					continue
-				}
-				_, err := c.Open(c.within(time.Minute), 0)
-				_, ok := errors.AsType[*storage.KindError](err)
-				if !ok || !strings.Contains(err.Error(), "--log-store "+string(kind)) {
-					t.Fatalf("Open() as %s = %v, want a KindError", wanted, err)
-				}
-			}
-			wanted = "" // without the flag, the node uses the kind that it finds
-			c.startAll()
-			got, err := c.dial(0).Get(c.within(time.Minute), lease.GetRequest{Key: "k"})
-			if err != nil || got.Record.Epoch != granted.Record.Epoch {
-				t.Errorf("Get() = %+v, %v, want %+v", got.Record, err, granted.Record)
-			}
-		})
-	}
 }
 
 // The snapshot directory of a running node is deleted. The node must take a new snapshot, and keep its keys through a

@@ -40,9 +40,6 @@ type Config struct {
 	OldBinary string
 	// Broken names a bug to inject into chaosnode, if any.
 	Broken string
-	// LogStores ("bolt" or "wal") are assigned to nodes round-robin. If empty, nodes use their
-	// default.
-	LogStores []string
 	// Flags are added to the command line of each node.
 	Flags []string
 	// OnEvent, if set, receives node events. Calls are serialized, and must not call the cluster.
@@ -176,9 +173,6 @@ func (c *Cluster) arguments(m *member, peer, peerList string) []string {
 	)
 	if dial := c.network.dialFlag(m.index); dial != "" {
 		args = append(args, "--dial", dial)
-	}
-	if n := len(c.cfg.LogStores); n > 0 {
-		args = append(args, "--log-store", c.cfg.LogStores[m.index%n])
 	}
 	return append(args, c.cfg.Flags...)
 }

@@ -15,7 +15,6 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
-	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 	"github.com/leasenode/leasenode/lease"
@@ -31,8 +30,6 @@ type Config struct {
 	Tuning         raftnet.Tuning
 	// Dir is the parent of the nodes' data directories.
 	Dir string
-	// Log is the nodes' log store. If empty, the seed selects one store or a mix.
-	Log storage.LogKind
 	// Logger, if set, receives the nodes' logs.
 	Logger hclog.Logger
 	// Recorder, if set, receives node events.
@@ -68,22 +65,6 @@ type Cluster struct {
 }
 
 var _ faults.Target = (*Cluster)(nil)
-
-// logStoreOf returns the log store of node i. Unless c.Log is set, a third of the seeds use the first of the two
-// stores on all nodes, and another third the second. In the rest, the stores alternate from node to node.
-func (c Config) logStoreOf(i int) storage.LogKind {
-	kinds := storage.LogKinds()
-	choice := c.Seed % 3
-	switch {
-	case c.Log != "":
-		return c.Log
-	case choice < uint64(len(kinds)):
-		return kinds[choice]
-	default:
-		offset := c.Seed / 3 // varies the store of the first node
-		return kinds[(offset+uint64(i))%uint64(len(kinds))]
-	}
-}
 
 // NewCluster returns a cluster of nodes n1, n2, ..., none of them started.
 func NewCluster(cfg Config) (*Cluster, error) {
@@ -124,7 +105,6 @@ func NewCluster(cfg Config) (*Cluster, error) {
 				APIAddr:  apiAddr(i),
 				Cluster:  peers,
 				DataDir:  "set at each start",
-				LogStore: cfg.logStoreOf(i),
 			},
 		}
 		m.dir, err = os.MkdirTemp(dir, nodeName(i)+"-")

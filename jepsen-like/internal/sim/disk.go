@@ -197,12 +197,7 @@ const (
 func (d *drive) copyTo(from, to string) error {
 	d.filesMu.Lock()
 	defer d.filesMu.Unlock()
-	files, err := storage.LogFiles(from)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) { // not created yet
-		return err
-	}
-
-	for _, name := range append(files, peer.IdentityFile) {
+	for _, name := range []string{storage.LogFile, peer.IdentityFile} {
 		if err := copyFile(filepath.Join(from, name), filepath.Join(to, name)); err != nil {
 			return err
 		}

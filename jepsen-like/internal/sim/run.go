@@ -12,7 +12,6 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
@@ -25,8 +24,6 @@ type Options struct {
 	Schedule nemesis.Schedule
 	// Dir is the parent of the nodes' data directories, preferably on a tmpfs.
 	Dir string
-	// Log is passed to [Config].
-	Log storage.LogKind
 	// Logger, if set, receives the nodes' logs.
 	Logger hclog.Logger
 	// Out, if set, receives the history during the run.
@@ -54,7 +51,6 @@ func Run(o Options) (history.Run, error) {
 		Nodes:    s.Nodes,
 		Holders:  s.Holders,
 		Dir:      o.Dir,
-		Log:      o.Log,
 		Logger:   o.Logger,
 		Recorder: recorder,
 	})

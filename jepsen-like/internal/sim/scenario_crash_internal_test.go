@@ -8,7 +8,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/chaos/faults"
-	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -19,13 +18,7 @@ import (
 // "k" is granted, and then all nodes crash while they are writing a grant of "lost". After the restart, "k" must still
 // have its epoch, and "lost" must have none.
 func TestCrashOfAllNodes(t *testing.T) {
-	for _, log := range storage.LogKinds() {
-		t.Run(string(log), func(t *testing.T) { crashAll(t, log) })
-	}
-}
-
-func crashAll(t *testing.T, log storage.LogKind) {
-	runScenarioOn(t, log, threeNodes, noSetup, func(s *scenario) {
+	runScenario(t, threeNodes, noSetup, func(s *scenario) {
 		leader := s.awaitLeader()
 		latest := s.acquireUntilGranted(leader, "k", "o", time.Hour).Record.Epoch
 		for i := range s.machines {
@@ -66,9 +59,9 @@ type pendingGrant struct {
 //
 //	eventAppliedLost  A leader must not have applied an entry whose write was lost.
 //	eventEarlyTerm    A leader must not enter a later term before it has synced its entries.
-func runPendingGrant(t *testing.T, log storage.LogKind, event string, act func(pendingGrant)) {
+func runPendingGrant(t *testing.T, event string, act func(pendingGrant)) {
 	recorder := history.NewRecorder(nil)
-	runScenarioWith(t, Config{Seed: 3, Nodes: 3, Log: log, Recorder: recorder}, noSetup, func(s *scenario) {
+	runScenarioWith(t, Config{Seed: 3, Nodes: 3, Recorder: recorder}, noSetup, func(s *scenario) {
 		leader := s.awaitLeader()
 		time.Sleep(evidenceTime) // until the members know each other's progress
 
@@ -123,15 +116,13 @@ func (p pendingGrant) losePower(nodes ...int) {
 // its entries than it has itself. That resembles a node that runs on an old copy of its data, which must exit. This
 // leader must rejoin instead, whichever of the followers have crashed too.
 func TestLeaderRejoinsAfterLosingSentEntry(t *testing.T) {
-	for _, log := range storage.LogKinds() {
-		for followers := range 4 {
-			t.Run(fmt.Sprintf("%s/followers=%02b", log, followers), func(t *testing.T) {
-				runPendingGrant(t, log, eventAppliedLost, func(p pendingGrant) {
-					subsets := [][]int{{p.old}, {p.old, p.ahead}, {p.old, p.behind}, {p.old, p.ahead, p.behind}}
-					p.losePower(subsets[followers]...)
-				})
+	for followers := range 4 {
+		t.Run(fmt.Sprintf("followers=%02b", followers), func(t *testing.T) {
+			runPendingGrant(t, eventAppliedLost, func(p pendingGrant) {
+				subsets := [][]int{{p.old}, {p.old, p.ahead}, {p.old, p.behind}, {p.old, p.ahead, p.behind}}
+				p.losePower(subsets[followers]...)
 			})
-		}
+		})
 	}
 }
 
@@ -139,7 +130,7 @@ func TestLeaderRejoinsAfterLosingSentEntry(t *testing.T) {
 // and forms a quorum with the other follower. Neither has the grant, so they give epoch 1 to another owner.
 // That is safe only if nobody has seen the first grant.
 func TestEntryThatLeaderLostCanBeReplaced(t *testing.T) {
-	runPendingGrant(t, storage.LogBolt, eventAppliedLost, func(p pendingGrant) {
+	runPendingGrant(t, eventAppliedLost, func(p pendingGrant) {
 		if p.owner(p.ahead) != "" {
 			p.reportViolation("a dirty read", "a follower has applied a grant that only it has synced")
 		}
@@ -155,7 +146,7 @@ func TestEntryThatLeaderLostCanBeReplaced(t *testing.T) {
 // Only the leader's disk keeps hanging. The followers elect a new leader, which commits the grant to "first" while the
 // old leader is still writing it. The old leader must step down, but not enter the new term before that write is done.
 func TestLeaderStepsDownDuringWrite(t *testing.T) {
-	runPendingGrant(t, storage.LogBolt, eventEarlyTerm, func(p pendingGrant) {
+	runPendingGrant(t, eventEarlyTerm, func(p pendingGrant) {
 		p.setDisk(p.behind, faults.DiskHealthy)
 		require.Equal(p.t, "first", p.owner(p.awaitLeaderOtherThan(p.old)))
 		p.waitUntil("the leader steps down", func() bool { return !p.machines[p.old].running().isLeader() })

@@ -16,7 +16,6 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
-	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
@@ -49,13 +48,7 @@ type scenario struct {
 // runScenario creates a cluster of n nodes, lets setup configure it, starts it, and calls act.
 func runScenario(t *testing.T, n int, setup func(*Cluster), act func(*scenario)) {
 	t.Helper()
-	runScenarioOn(t, storage.LogBolt, n, setup, act)
-}
-
-// runScenarioOn is runScenario with the given log store.
-func runScenarioOn(t *testing.T, log storage.LogKind, n int, setup func(*Cluster), act func(*scenario)) {
-	t.Helper()
-	runScenarioWith(t, Config{Seed: uint64(n), Nodes: n, Log: log, Holders: 2}, setup, act)
+	runScenarioWith(t, Config{Seed: uint64(n), Nodes: n, Holders: 2}, setup, act)
 }
 
 // runScenarioWith is runScenario with a configuration, to which it adds the tuning and the directory.

@@ -15,7 +15,6 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
-	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 	"github.com/leasenode/leasenode/lease"
@@ -35,7 +34,7 @@ func slowPeers(s *scenario, node int, roundTrip time.Duration) {
 	s.setPeerLinks(node, faults.LinkState{Delay: roundTrip / 2})
 }
 
-// slowDisk delays each log write, which is one fsync with wal and two with bolt.
+// slowDisk delays each log write, which is two fsyncs.
 func slowDisk(s *scenario, node int, delay time.Duration) { s.setDisk(node, faults.DiskDelayed(delay)) }
 
 // stallDisk blocks a node's writes once, for that long.
@@ -50,7 +49,7 @@ func stallDisk(s *scenario, node int, length time.Duration) {
 // runSlowScenario runs act on three nodes with production timeouts, and fails if one exits.
 func runSlowScenario(t *testing.T, act func(s *scenario, leader int)) {
 	t.Parallel()
-	runScenarioOn(t, storage.LogWAL, threeNodes, noSetup, func(s *scenario) {
+	runScenario(t, threeNodes, noSetup, func(s *scenario) {
 		act(s, s.awaitLeader())
 		for _, m := range s.machines {
 			if m.running() == nil {

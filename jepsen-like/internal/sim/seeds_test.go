@@ -17,7 +17,6 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/jepsen-like/internal/check"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
@@ -31,7 +30,6 @@ var (
 	firstSeed  = flag.Uint64("first", 1, "the first seed")
 	seeds      = flag.Uint64("seeds", 0, "how many seeds to run; 0 for the default")
 	nodes      = flag.Int("nodes", 0, "how many nodes; 0 for 3, and 5 with every fourth seed")
-	logStore   = flag.String("log-store", "", "log store, bolt or wal; empty to choose by seed")
 	length     = flag.Duration("length", 20*time.Second, "how long each seed's schedule is, in simulated time")
 	repeat     = flag.Int("repeat", 10, "how often to run the seed of -seed: the seed does not determine goroutine scheduling")
 	out        = flag.String("out", "", "an existing directory for the history, schedule, logs and report of each seed that fails")
@@ -40,7 +38,7 @@ var (
 	schedule   = flag.String("schedule", "", "a file with a schedule to run, -repeat times, instead of a seed's")
 )
 
-// shortSeed runs under -short. It uses both log stores.
+// shortSeed runs under -short.
 const shortSeed = 2
 
 // TestSeeds simulates and checks one fault schedule per seed.
@@ -173,7 +171,7 @@ func rerunCommand(s nemesis.Schedule) string {
 
 // simulate runs and checks a schedule. If dir is set, it writes the artifacts there.
 func simulate(t *testing.T, s nemesis.Schedule, dir string) check.Verdict {
-	o := sim.Options{Schedule: s, Dir: memdir.New(t), Log: storage.LogKind(*logStore)}
+	o := sim.Options{Schedule: s, Dir: memdir.New(t)}
 	closeOut := func() error { return nil }
 	if dir != "" {
 		file, err := prepareRunDir(dir, s)

@@ -29,10 +29,9 @@ type Plan struct {
 	// APIPort, PeerPort and MetricsPort are the first of consecutive ports, one per node. Zero selects
 	// free ports for APIPort and PeerPort, and disables MetricsPort.
 	APIPort, PeerPort, MetricsPort int
-	// MaxKeys, LogLevel and LogStore are passed to "leasenode serve". An empty LogStore selects the
-	// existing store.
-	MaxKeys            uint64
-	LogLevel, LogStore string
+	// MaxKeys and LogLevel are passed to "leasenode serve".
+	MaxKeys  uint64
+	LogLevel string
 	// OTLPEndpoint is the trace collector. Empty disables tracing.
 	OTLPEndpoint string
 	// TLS enables mutual TLS with generated certificates. See [Plan.ClientTLS].
@@ -107,9 +106,6 @@ func (p Plan) nodes() []node {
 	}
 
 	flags := []string{"--max-keys", strconv.FormatUint(p.MaxKeys, 10), "--log-level", p.LogLevel}
-	if p.LogStore != "" {
-		flags = append(flags, "--log-store", p.LogStore)
-	}
 	if p.OTLPEndpoint != "" {
 		flags = append(flags, "--otlp-endpoint", p.OTLPEndpoint)
 	}
