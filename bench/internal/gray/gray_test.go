@@ -101,7 +101,7 @@ func TestTargets(t *testing.T) {
 	} {
 		f := fault{Kind: c.kind}
 		r, err := new(Suite).report([]*row{
-			{fault: f, system: "wal", results: c.results},
+			{fault: f, system: "leasenode", results: c.results},
 			{fault: f, system: etcd, results: []result{{Gap: time.Second, Exits: 1, Version: "etcd 1.2.3"}}},
 		})
 		if err != nil {

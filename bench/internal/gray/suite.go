@@ -42,7 +42,7 @@ func (c *Suite) Run(ctx context.Context, o suite.Options) (*report.Report, error
 // Flags implements [suite.Suite].
 func (c *Suite) Flags(flags *flag.FlagSet) {
 	flags.StringVar(&c.faultList, "faults", defaultFaults, "comma-separated faults; any delay can be given")
-	c.systems = []string{"bolt", "wal", etcd} // leasenode with each of its log stores, and etcd
+	c.systems = []string{"leasenode", etcd}
 	suite.SubsetFlag(flags, "systems", &c.systems)
 	flags.DurationVar(&c.ttl, "ttl", 10*time.Second, "the owners' TTL, in whole seconds")
 	flags.DurationVar(&c.duration, "time", 0,

@@ -55,7 +55,6 @@ writing: each write acquires a new key in leasenode, or puts one in etcd. A writ
 
 The faults are grouped by the target that leasenode must meet. etcd has no targets. The tables have these columns:
 
-- **System** is etcd, or leasenode with one of its two log stores, bolt and wal.
 - **Owners stopped** counts the owners that had to stop working, because they could not renew in time.
 - **Node exits** counts the nodes whose process exited without being killed.
 - **Elections** is how much the Raft term has increased.

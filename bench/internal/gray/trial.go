@@ -33,7 +33,7 @@ const (
 // trial is one fault on one new cluster.
 type trial struct {
 	Fault     fault
-	System    string        // "etcd", or the log store of leasenode
+	System    string        // "etcd" or "leasenode"
 	Leasenode string        // the path of the binary
 	Dir       string        // for data and logs
 	TTL       time.Duration // of the owners' leases
@@ -85,7 +85,7 @@ func (t trial) run(ctx context.Context, ready func()) (_ result, err error) {
 	if t.System == etcd {
 		r.cluster, err = sut.StartEtcd(ctx, home)
 	} else {
-		r.cluster, err = sut.StartLeasenode(ctx, home, sut.Leasenode{Binary: t.Leasenode, LogStore: t.System})
+		r.cluster, err = sut.StartLeasenode(ctx, home, sut.Leasenode{Binary: t.Leasenode})
 	}
 	if err != nil {
 		return result{}, err

@@ -11,8 +11,7 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/workloads"
 )
 
-// This file starts the clusters that one phase of "bench peers" compares. "bolt" and "wal" are the two log stores
-// that leasenode can run with.
+// This file starts the clusters that one phase of "bench peers" compares.
 
 // setup describes the clusters of a phase.
 type setup struct {
@@ -25,7 +24,7 @@ type systemSet uint8
 
 const (
 	everySystem systemSet = iota
-	mainSystems           // etcd, and leasenode with the bolt log store
+	mainSystems           // etcd and leasenode
 	withTLS               // the same, with and without TLS
 )
 
@@ -50,8 +49,9 @@ func (b *benchmark) start(ctx context.Context, s setup) (workloads.Clusters, fun
 	}
 
 	etcd := func(home sut.Home) (*sut.Cluster, error) { return sut.StartEtcd(ctx, home) }
-	bolt := func(home sut.Home) (*sut.Cluster, error) { return b.startLeasenode(ctx, home, "bolt") }
-	wal := func(home sut.Home) (*sut.Cluster, error) { return b.startLeasenode(ctx, home, "wal") }
+	leasenode := func(home sut.Home) (*sut.Cluster, error) {
+		return sut.StartLeasenode(ctx, home, sut.Leasenode{Binary: b.config.Leasenode})
+	}
 	zooKeeper := func(home sut.Home) (*sut.Cluster, error) { return sut.StartZooKeeper(ctx, home) }
 	systems := []struct {
 		name    string
@@ -61,10 +61,9 @@ func (b *benchmark) start(ctx context.Context, s setup) (workloads.Clusters, fun
 		home    sut.Home
 	}{
 		{"etcd", &clusters.Etcd, true, etcd, home},
-		{"leasenode", &clusters.Leasenode, true, bolt, home},
-		{"leasenode, wal", &clusters.LeasenodeWAL, s.systems == everySystem, wal, home},
+		{"leasenode", &clusters.Leasenode, true, leasenode, home},
 		{"etcd, TLS", &clusters.EtcdTLS, s.systems == withTLS, etcd, secured},
-		{"leasenode, TLS", &clusters.LeasenodeTLS, s.systems == withTLS, bolt, secured},
+		{"leasenode, TLS", &clusters.LeasenodeTLS, s.systems == withTLS, leasenode, secured},
 		{"ZooKeeper", &clusters.ZooKeeper, s.systems == everySystem, zooKeeper, home},
 	}
 
@@ -87,8 +86,4 @@ func (b *benchmark) start(ctx context.Context, s setup) (workloads.Clusters, fun
 		b.versions[system.name] = cluster.Version()
 	}
 	return clusters, stop, nil
-}
-
-func (b *benchmark) startLeasenode(ctx context.Context, home sut.Home, logStore string) (*sut.Cluster, error) {
-	return sut.StartLeasenode(ctx, home, sut.Leasenode{Binary: b.config.Leasenode, LogStore: logStore})
 }

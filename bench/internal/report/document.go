@@ -27,16 +27,11 @@ var (
 - A **figure** is the median of the rounds, with their range in parentheses. It is a rate (/s), or a latency at the
   50th or 99th percentile (p50, p99).
 - A **ratio** is leasenode's figure divided by the other system's, with the range of the rounds' ratios. Above 1 is
-  better for a rate, and below 1 for a latency. A **target** is a bound on that ratio.
-- The **log store** is how leasenode keeps its Raft log: bolt, the default, or wal. Each has its own cluster. The
-  figures of the other systems are repeated for both.`}
+  better for a rate, and below 1 for a latency. A **target** is a bound on that ratio.`}
 
 	costsSection = Section{"Cost per write", `
 These tables show the CPU time (user and system) and the bytes written for one operation, as the kernel reports them
-for each process. Lower is better.
-
-The bytes of wal are greatly overstated, because recent kernels count a whole page cache folio for a small write.
-See [log stores](../docs/internals/log-stores.md) for the bytes that reach the device.`}
+for each process. Lower is better.`}
 )
 
 // Report renders the document and evaluates its goals.
@@ -52,7 +47,7 @@ func (d Document) Report() *Report {
 
 	for _, r := range d.Goals {
 		for _, g := range r.Goals {
-			name := fmt.Sprintf("%s, with %s: %s (target %s)", r.Section.Title, r.logStore(), r.Work, g)
+			name := fmt.Sprintf("%s: %s (target %s)", r.Section.Title, r.Work, g)
 			out.Targets = append(out.Targets, Target{name, r.Check(g)})
 		}
 	}
@@ -67,11 +62,11 @@ func tables(part Section, rows []Row) string {
 	text := strings.TrimSuffix(part.Markdown(2), "\n") // the next heading brings its own empty line
 	for _, group := range GroupBy(rows, func(r Row) Section { return r.Section }) {
 		table := Table{Columns: []string{
-			"figure", "log store", "etcd", "ZooKeeper", "leasenode",
+			"figure", "etcd", "ZooKeeper", "leasenode",
 			"ratio to etcd", "ratio to ZooKeeper", "ratio to leasenode without TLS", "target",
 		}}
 		for _, r := range group {
-			table.Add(r.Work, r.logStore(), r.figure(Etcd), r.figure(ZooKeeper), r.figure(Leasenode),
+			table.Add(r.Work, r.figure(Etcd), r.figure(ZooKeeper), r.figure(Leasenode),
 				r.ratio(Etcd), r.ratio(ZooKeeper), r.ratio(PlainLeasenode), r.verdicts())
 		}
 		text += group[0].Section.Markdown(3) + table.Markdown()

@@ -25,7 +25,7 @@ func rows() []report.Row {
 			Goals: []report.Goal{{report.Etcd, report.AtLeast, 5}, {report.ZooKeeper, report.AtLeast, 1.2}},
 		},
 		{
-			Section: acquire, Work: "p50 of 1 client", WAL: true, Unit: report.Milliseconds,
+			Section: acquire, Work: "p50 of 1 client", Unit: report.Milliseconds,
 			Figures: map[report.System][]float64{report.Etcd: {2.7, 2.8, 3}, report.Leasenode: {1.35, 1.4, 1.2}},
 			Notes:   map[report.System]string{report.ZooKeeper: "not installed"},
 			Goals:   []report.Goal{{report.Etcd, report.AtMost, 0.5}, {report.ZooKeeper, report.AtMost, 1}},

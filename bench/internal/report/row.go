@@ -61,7 +61,6 @@ type Goal struct {
 type Row struct {
 	Section   Section // rows with the same section share a table
 	Work      string  // distinguishes the row from the others of its section
-	WAL       bool    // whether leasenode ran with the wal log store
 	Unit      Unit
 	Aggregate Aggregate
 	// Figures are what was measured, by system, in the order of the rounds.

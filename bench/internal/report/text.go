@@ -42,13 +42,6 @@ func (r Row) ratio(peer System) string {
 	return text
 }
 
-func (r Row) logStore() string {
-	if r.WAL {
-		return "wal"
-	}
-	return "bolt"
-}
-
 // String formats a goal, as in "≥ 2 × etcd".
 func (g Goal) String() string { return fmt.Sprintf("%s %v × %s", g.Comparison, g.Bound, g.Versus) }
 

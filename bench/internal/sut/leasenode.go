@@ -20,8 +20,6 @@ const maxKeys = "10000000"
 // Leasenode configures a leasenode cluster.
 type Leasenode struct {
 	Binary string
-	// LogStore is bolt, wal, or empty for the default.
-	LogStore string
 }
 
 // StartLeasenode starts three nodes and returns when they are ready.
@@ -35,9 +33,8 @@ func StartLeasenode(ctx context.Context, home Home, l Leasenode) (*Cluster, erro
 		return nil, fmt.Errorf("get version of %s: %w", binary, err)
 	}
 
-	// The name includes the log store so that two clusters in one home get different directories. places has each
-	// member's directory and addresses.
-	c, places, err := home.newCluster("leasenode" + l.LogStore)
+	// places has each member's directory and addresses.
+	c, places, err := home.newCluster("leasenode")
 	if err != nil {
 		return nil, err
 	}
@@ -45,9 +42,6 @@ func StartLeasenode(ctx context.Context, home Home, l Leasenode) (*Cluster, erro
 	c.version = strings.Join(strings.Fields(string(version)), " ")
 	c.probe = c.probeLeasenode
 	flags := []string{"--max-keys", maxKeys}
-	if l.LogStore != "" {
-		flags = append(flags, "--log-store", l.LogStore)
-	}
 
 	if c.tls.Set() {
 		for _, prefix := range []string{"--tls-", "--peer-tls-"} {

@@ -31,7 +31,7 @@ func TestClusterRecoversFromLeaderKill(t *testing.T) {
 	for name, start := range map[string]func(context.Context) (*sut.Cluster, error){
 		"etcd": func(ctx context.Context) (*sut.Cluster, error) { return sut.StartEtcd(ctx, home) },
 		"leasenode": func(ctx context.Context) (*sut.Cluster, error) {
-			return sut.StartLeasenode(ctx, home, sut.Leasenode{Binary: binaries.Leasenode(t), LogStore: "bolt"})
+			return sut.StartLeasenode(ctx, home, sut.Leasenode{Binary: binaries.Leasenode(t)})
 		},
 		"ZooKeeper": func(ctx context.Context) (*sut.Cluster, error) { return sut.StartZooKeeper(ctx, home) },
 	} {

@@ -69,9 +69,6 @@ func (l *Load) delayedWorkload(delays slow.Delays, callers int) workload {
 	shared := rowPlan{section: sharedSection, work: work, unit: report.Milliseconds, value: p50, columns: sharedLease}
 	if delays.RoundTrip == 0 {
 		own.goals = []report.Goal{atMost(report.Etcd, 0.75)}
-		// walGoals apply only if leasenode runs with the wal log store.
-		own.walGoals = []report.Goal{atMost(report.ZooKeeper, 1)}
-		shared.walGoals = []report.Goal{atMost(report.Etcd, 1)}
 	}
 	w.rows = []rowPlan{own, shared}
 	return w

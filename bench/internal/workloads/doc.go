@@ -28,8 +28,6 @@ const (
 	etcdShared systemName = "etcd, shared lease"
 	zooKeeper  systemName = "ZooKeeper"
 	leasenode  systemName = "leasenode"
-	// leasenodeWAL uses --log-store wal.
-	leasenodeWAL systemName = "leasenode, wal"
 	// etcdTLS and leasenodeTLS use mutual TLS, with clients and between members.
 	etcdTLS      systemName = "etcd, TLS"
 	leasenodeTLS systemName = "leasenode, TLS"
@@ -37,7 +35,7 @@ const (
 
 // Clusters are the systems that take part; all but Etcd and Leasenode may be nil.
 type Clusters struct {
-	Etcd, Leasenode, LeasenodeWAL, ZooKeeper *sut.Cluster
+	Etcd, Leasenode, ZooKeeper *sut.Cluster
 	// EtcdTLS and LeasenodeTLS are for [NewTLSLoad], which needs both.
 	EtcdTLS, LeasenodeTLS *sut.Cluster
 }
@@ -49,8 +47,6 @@ func (c Clusters) of(s systemName) *sut.Cluster {
 		return c.Etcd
 	case zooKeeper:
 		return c.ZooKeeper
-	case leasenodeWAL:
-		return c.LeasenodeWAL
 	case etcdTLS:
 		return c.EtcdTLS
 	case leasenodeTLS:
@@ -103,12 +99,9 @@ func reuse(call measure.Call) callFactory { return func() measure.Call { return 
 type rowPlan struct {
 	section report.Section // the table that the row belongs to
 	work    string         // the row's label
-	wal     bool           // whether the leasenode column shows the wal log store
 	unit    report.Unit
 	value   func(sample) float64 // extracts the row's figure
 	// columns says whose samples fill each column. For example, the etcd column can show etcd or etcdShared.
 	columns map[report.System]systemName
 	goals   []report.Goal
-	// walGoals are additional goals for the wal log store.
-	walGoals []report.Goal
 }

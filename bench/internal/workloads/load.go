@@ -253,7 +253,6 @@ func (o *outcome) row(plan rowPlan, clusters Clusters) report.Row {
 	row := report.Row{
 		Section: plan.section,
 		Work:    plan.work,
-		WAL:     plan.wal,
 		Unit:    plan.unit,
 		Goals:   plan.goals,
 		Figures: map[report.System][]float64{},

@@ -20,8 +20,7 @@ type sessions struct {
 
 	etcd      *client.Etcd
 	zooKeeper *client.ZooKeeper
-
-	leasenode, leasenodeWAL *client.Leasenode
+	leasenode *client.Leasenode
 }
 
 // closers collects sessions to close.
@@ -64,11 +63,7 @@ func (s *sessions) toEtcd(name systemName) (*client.Etcd, error) {
 }
 
 func (s *sessions) toLeasenode(name systemName) (*client.Leasenode, error) {
-	session := &s.leasenode
-	if name == leasenodeWAL {
-		session = &s.leasenodeWAL
-	}
-	return open(s, session, func() (*client.Leasenode, error) {
+	return open(s, &s.leasenode, func() (*client.Leasenode, error) {
 		return client.DialLeasenode(s.clusters.of(name).Target(), min(s.callers, client.Connections))
 	})
 }

@@ -68,7 +68,6 @@ func (s *sessions) acquirers() []system {
 		}),
 		s.zooKeeperWork(func(z *client.ZooKeeper) callFactory { return reuse(z.Acquire()) }),
 		s.leasenodeAcquirer(leasenode),
-		s.leasenodeAcquirer(leasenodeWAL),
 	}
 }
 
@@ -91,9 +90,6 @@ func (s *sessions) renewers() []system {
 			return reuseOrFail(e.Renew(ctx, s.callers))
 		}),
 		s.leasenodeWork(leasenode, func(ctx context.Context, l *client.Leasenode) (callFactory, error) {
-			return reuseOrFail(l.Renew(ctx, s.callers))
-		}),
-		s.leasenodeWork(leasenodeWAL, func(ctx context.Context, l *client.Leasenode) (callFactory, error) {
 			return reuseOrFail(l.Renew(ctx, s.callers))
 		}),
 	}
@@ -137,14 +133,13 @@ func waiters(clusters Clusters, opened *closers, callers int) []system {
 			}
 			return func() measure.Call { return w.Handoff() }, nil
 		}},
-		leasenodeWaiters(leasenode, clusters, opened, clients),
-		leasenodeWaiters(leasenodeWAL, clusters, opened, clients),
+		leasenodeWaiters(clusters, opened, clients),
 	}
 }
 
-func leasenodeWaiters(name systemName, clusters Clusters, opened *closers, clients int) system {
-	return system{name: name, prepare: func(context.Context) (callFactory, error) {
-		l, err := client.DialLeasenode(clusters.of(name).Target(), clients)
+func leasenodeWaiters(clusters Clusters, opened *closers, clients int) system {
+	return system{name: leasenode, prepare: func(context.Context) (callFactory, error) {
+		l, err := client.DialLeasenode(clusters.Leasenode.Target(), clients)
 		if err != nil {
 			return nil, err
 		}

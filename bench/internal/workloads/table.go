@@ -2,7 +2,6 @@ package workloads
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 
 	"github.com/leasenode/leasenode/bench/internal/measure"
@@ -33,30 +32,8 @@ func table(clusters Clusters, opened *closers) []workload {
 func forClusters(clusters Clusters, all []workload) []workload {
 	for i := range all {
 		all[i].systems = installed(clusters, all[i].systems)
-		if clusters.LeasenodeWAL != nil {
-			all[i].addWAL()
-		}
 	}
 	return all
-}
-
-// addWAL repeats the workload's rows for leasenode's alternative log store, wal, if the workload measures it. In
-// each copy, the leasenode column shows the cluster with that store.
-func (w *workload) addWAL() {
-	if !slices.ContainsFunc(w.systems, func(sys system) bool { return sys.name == leasenodeWAL }) {
-		return
-	}
-	for _, rows := range []*[]rowPlan{&w.rows, &w.resourceRows} {
-		for _, row := range *rows { // row is a copy, and the loop does not visit the rows that it appends
-			if row.columns[report.Leasenode] == leasenode {
-				row.columns = maps.Clone(row.columns)
-				row.columns[report.Leasenode] = leasenodeWAL
-				row.wal = true
-				row.goals = slices.Concat(row.goals, row.walGoals)
-				*rows = append(*rows, row)
-			}
-		}
-	}
 }
 
 // installed leaves out the systems that are not installed.

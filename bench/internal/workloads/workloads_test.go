@@ -42,13 +42,11 @@ func start(t *testing.T, home sut.Home) workloads.Clusters {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { closeCluster(t, clusters.Etcd) })
-	for logStore, into := range map[string]**sut.Cluster{"bolt": &clusters.Leasenode, "wal": &clusters.LeasenodeWAL} {
-		*into, err = sut.StartLeasenode(t.Context(), home, sut.Leasenode{Binary: binaries.Leasenode(t), LogStore: logStore})
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { closeCluster(t, *into) })
+	clusters.Leasenode, err = sut.StartLeasenode(t.Context(), home, sut.Leasenode{Binary: binaries.Leasenode(t)})
+	if err != nil {
+		t.Fatal(err)
 	}
+	t.Cleanup(func() { closeCluster(t, clusters.Leasenode) })
 	return clusters
 }
 
