@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/leasenode/leasenode/api/internal/watch"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/internal/state/query"
@@ -60,14 +61,14 @@ type Consensus interface {
 	// each, in order, which may be [lease.ErrOutcomeUnknown] or [lease.ErrUnavailable]. An error
 	// applies to the whole call: [lease.ErrUnavailable] or [*lease.ExhaustedError] if no mutation
 	// was applied, [lease.ErrOutcomeUnknown] if some may have been.
-	Propose(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error)
+	Propose(ctx context.Context, mutations []protocol.Mutation) ([]protocol.Outcome, error)
 	// Wait is Propose for an acquire that may wait for its key. A client waits with a series of such calls,
 	// which are called polls. While the key is held, a poll stays in the key's wait queue for up to poll.Wait,
 	// and then fails with a [*lease.HeldError] that has its position in the queue.
-	Wait(ctx context.Context, poll lease.Poll) (lease.Result, error)
+	Wait(ctx context.Context, poll protocol.Poll) (lease.Result, error)
 	// ReleaseTo is Propose for a release that hands the key to a named owner. If that owner is not waiting, it returns
 	// a [*lease.NotWaitingError] and releases nothing.
-	ReleaseTo(ctx context.Context, m lease.Mutation, to string) (lease.Result, error)
+	ReleaseTo(ctx context.Context, m protocol.Mutation, to string) (lease.Result, error)
 	// Waiters returns a page of a key's wait queue, or [lease.ErrUnavailable] if this node is not
 	// the leader. It does not confirm leadership.
 	Waiters(req lease.WaitersRequest) (lease.WaitersPage, error)
@@ -117,7 +118,7 @@ type State interface {
 	List(q query.List) (query.ListView, error)
 	History(q query.History) (query.HistoryView, error)
 	// DryRun returns the outcome that a renewal, release, eviction or retirement would have, and changes nothing.
-	DryRun(m lease.Mutation) (lease.Outcome, error)
+	DryRun(m protocol.Mutation) (protocol.Outcome, error)
 	// Session reports false for an unknown or expired session.
 	Session(id lease.SessionID) (lease.Session, bool)
 	Sessions(req lease.SessionsRequest) (lease.SessionsPage, error)

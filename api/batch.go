@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -128,16 +129,16 @@ func checkBatch(field string, n, limit int) error {
 type batch struct {
 	results []*leasepb.BatchResult
 	// valid has the valid requests. The result of valid[i] belongs in results[positions[i]].
-	valid     []lease.Mutation
+	valid     []protocol.Mutation
 	positions []int
 }
 
 // newBatch converts each request of a batch with read.
-func newBatch[P any](requests []P, read func(P) (lease.Mutation, error)) *batch {
+func newBatch[P any](requests []P, read func(P) (protocol.Mutation, error)) *batch {
 	n := len(requests)
 	b := &batch{
 		results:   make([]*leasepb.BatchResult, n),
-		valid:     make([]lease.Mutation, 0, n),
+		valid:     make([]protocol.Mutation, 0, n),
 		positions: make([]int, 0, n),
 	}
 
@@ -154,7 +155,7 @@ func newBatch[P any](requests []P, read func(P) (lease.Mutation, error)) *batch 
 }
 
 // setOutcomes sets the results of the valid requests.
-func (b *batch) setOutcomes(outcomes []lease.Outcome) {
+func (b *batch) setOutcomes(outcomes []protocol.Outcome) {
 	for i, o := range outcomes {
 		if o.Err != nil {
 			b.results[b.positions[i]] = failedResult(annotate(operationOf(b.valid[i]), wire.Mutates, o.Err))

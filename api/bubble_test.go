@@ -17,9 +17,9 @@ import (
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/api/internal/watch"
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/callstream"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
-	"github.com/leasenode/leasenode/lease"
 )
 
 // This file starts nodes for tests that run in a bubble of testing/synctest. Time is virtual there, and
@@ -32,8 +32,8 @@ func startInBubble(t *testing.T, limits eventlog.Limits, options watch.Options, 
 	t.Helper()
 	f := &fakeNode{
 		id:      "n1",
-		now:     lease.InstantFromMillis(1_000_000),
-		reading: lease.InstantFromMillis(1_000_000),
+		now:     protocol.InstantFromMillis(1_000_000),
+		reading: protocol.InstantFromMillis(1_000_000),
 		leads:   true,
 		leader:  api.Leader{ID: "n1", APIAddr: "n1:7201"},
 		peers:   map[string]grpc.ClientConnInterface{},

@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/internal/watch"
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/rpc/streampb"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
@@ -30,15 +31,15 @@ func TestCallBudgetCountsQueuedRequests(t *testing.T) {
 		gate := blockProposals(n.testNode)
 		_, n.public = n.client()
 		stream := openCallStream(t, n.testNode)
-		send := func(calls ...*leasepb.Call) {
-			require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: calls}))
+		send := func(calls ...*streampb.Call) {
+			require.NoError(t, stream.Send(&streampb.CallBatch{Calls: calls}))
 			synctest.Wait()
 		}
-		renewal := &leasepb.Call{Method: leasepb.Method_METHOD_RENEW, Request: encodedRenewal(t)}
-		padded := &leasepb.Call{Method: renewal.Method, Request: renewal.Request, Traceparent: make([]byte, megabyte)}
+		renewal := &streampb.Call{Method: streampb.Method_METHOD_RENEW, Request: encodedRenewal(t)}
+		padded := &streampb.Call{Method: renewal.Method, Request: renewal.Request, Traceparent: make([]byte, megabyte)}
 
 		// A stream has at most 1,000 calls in progress. These fill it, because the gate blocks their proposals.
-		send(slices.Repeat([]*leasepb.Call{renewal}, 1000)...)
+		send(slices.Repeat([]*streampb.Call{renewal}, 1000)...)
 		admitted := gauge(t, n.testNode, metric)
 		// wantMegabytes checks how much the budget counts beyond those renewals.
 		wantMegabytes := func(want int) {

@@ -12,7 +12,9 @@ import (
 	"github.com/leasenode/leasenode/api/internal/sendbudget"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/callstream"
+	"github.com/leasenode/leasenode/internal/rpc/streampb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -23,7 +25,7 @@ import (
 type callStreamServer struct {
 	*callstream.Server
 	service   *leaseServer
-	methods   map[leasepb.Method]unaryMethod
+	methods   map[streampb.Method]unaryMethod
 	intercept grpc.UnaryServerInterceptor
 	codec     codec
 	throttled prometheus.Gauge // counts the streams whose next calls wait for earlier ones to finish
@@ -38,7 +40,7 @@ func newCallStreamServer(
 ) *callStreamServer {
 	s := &callStreamServer{
 		service:   service,
-		methods:   map[leasepb.Method]unaryMethod{},
+		methods:   map[streampb.Method]unaryMethod{},
 		intercept: intercept,
 		codec:     newCodec(),
 	}
@@ -53,14 +55,14 @@ func newCallStreamServer(
 	})
 
 	// Find the handler of each method that a stream may carry.
-	names := map[string]leasepb.Method{
-		leasepb.LeaseService_Acquire_FullMethodName:      leasepb.Method_METHOD_ACQUIRE,
-		leasepb.LeaseService_Renew_FullMethodName:        leasepb.Method_METHOD_RENEW,
-		leasepb.LeaseService_Release_FullMethodName:      leasepb.Method_METHOD_RELEASE,
-		leasepb.LeaseService_Forget_FullMethodName:       leasepb.Method_METHOD_FORGET,
-		leasepb.LeaseService_Get_FullMethodName:          leasepb.Method_METHOD_GET,
-		leasepb.LeaseService_OpenSession_FullMethodName:  leasepb.Method_METHOD_OPEN_SESSION,
-		leasepb.LeaseService_RenewSession_FullMethodName: leasepb.Method_METHOD_RENEW_SESSION,
+	names := map[string]streampb.Method{
+		leasepb.LeaseService_Acquire_FullMethodName:      streampb.Method_METHOD_ACQUIRE,
+		leasepb.LeaseService_Renew_FullMethodName:        streampb.Method_METHOD_RENEW,
+		leasepb.LeaseService_Release_FullMethodName:      streampb.Method_METHOD_RELEASE,
+		leasepb.LeaseService_Forget_FullMethodName:       streampb.Method_METHOD_FORGET,
+		leasepb.LeaseService_Get_FullMethodName:          streampb.Method_METHOD_GET,
+		leasepb.LeaseService_OpenSession_FullMethodName:  streampb.Method_METHOD_OPEN_SESSION,
+		leasepb.LeaseService_RenewSession_FullMethodName: streampb.Method_METHOD_RENEW_SESSION,
 	}
 
 	all := service.node.unaryMethods(&leasepb.LeaseService_ServiceDesc, service)
@@ -87,7 +89,7 @@ func (s *callStreamServer) unreadOf(ctx context.Context) callstream.Unread {
 
 // Message implements [callstream.Unread]. It returns what to pass to gRPC, so that replies count as unread until gRPC
 // has written them.
-func (u unreadReplies) Message(replies *leasepb.ReplyBatch) any {
+func (u unreadReplies) Message(replies *streampb.ReplyBatch) any {
 	m, err := u.ResponseConn.Message(replies)
 	if err != nil {
 		return replies // gRPC fails to encode it, too, and ends the stream
@@ -95,9 +97,9 @@ func (u unreadReplies) Message(replies *leasepb.ReplyBatch) any {
 	return m
 }
 
-// Stream implements leasepb.CallStreamServiceServer. It serves the stream for as long as its credentials are
+// Stream implements streampb.CallStreamServiceServer. It serves the stream for as long as its credentials are
 // valid.
-func (s *callStreamServer) Stream(stream grpc.BidiStreamingServer[leasepb.CallBatch, leasepb.ReplyBatch]) error {
+func (s *callStreamServer) Stream(stream grpc.BidiStreamingServer[streampb.CallBatch, streampb.ReplyBatch]) error {
 	release, err := s.service.authorizer.whileAuthenticated(stream.Context(), connOf(stream.Context()))
 	if err != nil {
 		return err
@@ -129,7 +131,7 @@ func (s *callStreamServer) queue(ctx context.Context, bytes int) (done func(), e
 }
 
 // handle serves one call of a stream. It is the [callstream.Handler].
-func (s *callStreamServer) handle(ctx context.Context, call *leasepb.Call) (proto.Message, error) {
+func (s *callStreamServer) handle(ctx context.Context, call *streampb.Call) (proto.Message, error) {
 	method, ok := s.methods[call.GetMethod()]
 	if !ok {
 		invalid := &lease.InvalidError{
@@ -160,10 +162,10 @@ func (s *callStreamServer) handle(ctx context.Context, call *leasepb.Call) (prot
 
 // callContext adds to ctx what a unary call has in its headers, where the interceptors look for it: the expected
 // cluster ID, and the flow (the client whose limits apply).
-func (s *callStreamServer) callContext(ctx context.Context, call *leasepb.Call) context.Context {
+func (s *callStreamServer) callContext(ctx context.Context, call *streampb.Call) context.Context {
 	if id := call.GetClusterId(); len(id) > 0 {
 		// One byte over the limit is enough for the [clusterGuard] to reject an ID that is too long.
-		id = id[:min(len(id), lease.MaxClusterIDBytes+1)]
+		id = id[:min(len(id), protocol.MaxClusterIDBytes+1)]
 		ctx = context.WithValue(ctx, expectedClusterKey{}, string(id))
 	}
 	if s.servesPeers() { // only another node is trusted to say which client a call is for
@@ -174,7 +176,7 @@ func (s *callStreamServer) callContext(ctx context.Context, call *leasepb.Call) 
 
 // decode decodes the request of call into e. It rejects large requests and waiting acquires, which would delay the
 // other calls on the stream.
-func (s *callStreamServer) decode(call *leasepb.Call, e *envelope) error {
+func (s *callStreamServer) decode(call *streampb.Call, e *envelope) error {
 	if size := len(call.GetRequest()); size > wire.MaxStreamCallBytes {
 		return &lease.InvalidError{
 			Field:   "request",

@@ -10,6 +10,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
+	"github.com/leasenode/leasenode/internal/rpc/streampb"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -18,24 +20,26 @@ import (
 func FuzzCallBatch(f *testing.F) {
 	key := "k"
 	request, _ := proto.Marshal(&leasepb.RenewRequest{Key: key, Owner: key, Epoch: 1, TtlMs: 1000})
-	for _, seed := range []*leasepb.CallBatch{
+	for _, seed := range []*streampb.CallBatch{
 		{},
-		{Calls: []*leasepb.Call{{Id: 1, Method: leasepb.Method_METHOD_RENEW, Request: request}, {Id: 1, Cancel: true}, {Id: 1, Method: leasepb.Method_METHOD_GET, Request: request}}},
-		{Calls: []*leasepb.Call{{Method: leasepb.Method_METHOD_ACQUIRE, TimeoutMs: -1, Request: request}, {Method: 99, TimeoutMs: 1}, {Id: 1<<64 - 1, Method: leasepb.Method_METHOD_RELEASE, Request: []byte{0xff}}}},
+		{Calls: []*streampb.Call{{Id: 1, Method: streampb.Method_METHOD_RENEW, Request: request}, {Id: 1, Cancel: true}, {Id: 1, Method: streampb.Method_METHOD_GET, Request: request}}},
+		{Calls: []*streampb.Call{{Method: streampb.Method_METHOD_ACQUIRE, TimeoutMs: -1, Request: request}, {Method: 99, TimeoutMs: 1}, {Id: 1<<64 - 1, Method: streampb.Method_METHOD_RELEASE, Request: []byte{0xff}}}},
 	} {
 		data, err := proto.Marshal(seed)
 		require.NoError(f, err)
 		f.Add(data)
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
-		var message leasepb.CallBatch
+		var message streampb.CallBatch
 		if proto.Unmarshal(data, &message) != nil {
 			t.Skip()
 		}
 		n := startLeader(t)
 		n.locked(func() {
-			n.wait = func(context.Context, lease.Poll) (lease.Result, error) { return lease.Result{}, lease.ErrUnavailable }
-			n.releaseTo = func(context.Context, lease.Mutation, string) (lease.Result, error) {
+			n.wait = func(context.Context, protocol.Poll) (lease.Result, error) {
+				return lease.Result{}, lease.ErrUnavailable
+			}
+			n.releaseTo = func(context.Context, protocol.Mutation, string) (lease.Result, error) {
 				return lease.Result{}, lease.ErrUnavailable
 			}
 		})
@@ -46,9 +50,9 @@ func FuzzCallBatch(f *testing.F) {
 }
 
 // repliesToEach sends message and one more call, and validates the replies.
-func repliesToEach(stream leasepb.CallStreamService_StreamClient, message *leasepb.CallBatch) error {
-	followUp := &leasepb.Call{Id: 12345, Method: leasepb.Method_METHOD_GET}
-	for _, m := range []*leasepb.CallBatch{message, {Calls: []*leasepb.Call{followUp}}} {
+func repliesToEach(stream streampb.CallStreamService_StreamClient, message *streampb.CallBatch) error {
+	followUp := &streampb.Call{Id: 12345, Method: streampb.Method_METHOD_GET}
+	for _, m := range []*streampb.CallBatch{message, {Calls: []*streampb.Call{followUp}}} {
 		if err := stream.Send(m); err != nil {
 			return err
 		}

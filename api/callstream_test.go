@@ -19,6 +19,8 @@ import (
 
 	"github.com/leasenode/leasenode/api/internal/watch"
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
+	"github.com/leasenode/leasenode/internal/rpc/streampb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/internal/test/bubble"
@@ -29,7 +31,7 @@ import (
 // Both must get the same response for each method and outcome, on the leader and through a follower.
 func TestStreamCallMatchesUnaryCall(t *testing.T) {
 	leader, follower := startPair(t)
-	record := lease.Record{Key: "k", Owner: "o", Epoch: 3, LeaseUntil: lease.InstantFromMillis(2_000_000), Attributes: map[string]string{"a": "b"}}
+	record := lease.Record{Key: "k", Owner: "o", Epoch: 3, LeaseUntil: protocol.InstantFromMillis(2_000_000), Attributes: map[string]string{"a": "b"}}
 	leader.locked(func() { leader.records = []lease.Record{record} })
 	for name, failure := range map[string]error{
 		"done":      nil,
@@ -43,8 +45,8 @@ func TestStreamCallMatchesUnaryCall(t *testing.T) {
 		leader.locked(func() { leader.propose = nil })
 		if failure != nil {
 			leader.locked(func() {
-				leader.propose = func(context.Context, []lease.Mutation) ([]lease.Outcome, error) {
-					return []lease.Outcome{{Err: failure}}, nil
+				leader.propose = func(context.Context, []protocol.Mutation) ([]protocol.Outcome, error) {
+					return []protocol.Outcome{{Err: failure}}, nil
 				}
 			})
 		}
@@ -97,20 +99,20 @@ func eachMethod() map[string]func(context.Context, leasepb.LeaseServiceClient) (
 }
 
 // openCallStream opens a stream to n that ends with the test.
-func openCallStream(t *testing.T, n *testNode) leasepb.CallStreamService_StreamClient {
+func openCallStream(t *testing.T, n *testNode) streampb.CallStreamService_StreamClient {
 	t.Helper()
-	stream, err := leasepb.NewCallStreamServiceClient(n.public).Stream(t.Context())
+	stream, err := streampb.NewCallStreamServiceClient(n.public).Stream(t.Context())
 	require.NoError(t, err)
 	return stream
 }
 
-func sendCalls(t *testing.T, stream leasepb.CallStreamService_StreamClient, calls ...*leasepb.Call) {
+func sendCalls(t *testing.T, stream streampb.CallStreamService_StreamClient, calls ...*streampb.Call) {
 	t.Helper()
-	require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: calls}))
+	require.NoError(t, stream.Send(&streampb.CallBatch{Calls: calls}))
 }
 
 // exchange sends calls and returns the reply to the first of them.
-func exchange(t *testing.T, stream leasepb.CallStreamService_StreamClient, calls ...*leasepb.Call) *leasepb.Reply {
+func exchange(t *testing.T, stream streampb.CallStreamService_StreamClient, calls ...*streampb.Call) *streampb.Reply {
 	t.Helper()
 	sendCalls(t, stream, calls...)
 	for {
@@ -124,7 +126,7 @@ func exchange(t *testing.T, stream leasepb.CallStreamService_StreamClient, calls
 	}
 }
 
-func wantReplyInvalid(t *testing.T, reply *leasepb.Reply, field string) {
+func wantReplyInvalid(t *testing.T, reply *streampb.Reply, field string) {
 	t.Helper()
 	var failed spb.Status
 	require.NoError(t, proto.Unmarshal(reply.GetStatus(), &failed))
@@ -148,22 +150,22 @@ func encodedRenewal(t *testing.T) []byte {
 func TestCallStreamSurvivesInvalidCall(t *testing.T) {
 	n := startLeader(t)
 	stream := openCallStream(t, n)
-	wantRejected := func(field string, call *leasepb.Call) {
+	wantRejected := func(field string, call *streampb.Call) {
 		t.Helper()
 		wantReplyInvalid(t, exchange(t, stream, call), field)
 	}
 	oversized := encoded(t, &leasepb.RenewRequest{Owner: strings.Repeat("k", 16<<10)})
-	wantRejected("request", &leasepb.Call{Id: 1, Method: leasepb.Method_METHOD_RENEW, Request: []byte{0xff}})
-	wantRejected("method", &leasepb.Call{Id: 2, Method: 99})
-	wantRejected("method", &leasepb.Call{Id: 3})
-	wantRejected("request", &leasepb.Call{Id: 5, Method: leasepb.Method_METHOD_RENEW, Request: oversized})
+	wantRejected("request", &streampb.Call{Id: 1, Method: streampb.Method_METHOD_RENEW, Request: []byte{0xff}})
+	wantRejected("method", &streampb.Call{Id: 2, Method: 99})
+	wantRejected("method", &streampb.Call{Id: 3})
+	wantRejected("request", &streampb.Call{Id: 5, Method: streampb.Method_METHOD_RENEW, Request: oversized})
 	wait := encoded(t, &leasepb.AcquireRequest{Key: "k", Owner: "o", TtlMs: 1000, RequestId: "r", WaitMs: 100})
-	wantRejected("wait", &leasepb.Call{Id: 6, Method: leasepb.Method_METHOD_ACQUIRE, Request: wait})
+	wantRejected("wait", &streampb.Call{Id: 6, Method: streampb.Method_METHOD_ACQUIRE, Request: wait})
 	if n := requestCount(t, n, "LeaseService/Acquire", "INVALID"); n != 1 {
 		t.Errorf("rejections were counted %v times, want 1", n)
 	}
 	for _, ms := range []int64{0, -1, 1 << 62} {
-		reply := exchange(t, stream, &leasepb.Call{Id: 4, Method: leasepb.Method_METHOD_RENEW, TimeoutMs: ms, Request: encodedRenewal(t)}, &leasepb.Call{Id: 77, Cancel: true})
+		reply := exchange(t, stream, &streampb.Call{Id: 4, Method: streampb.Method_METHOD_RENEW, TimeoutMs: ms, Request: encodedRenewal(t)}, &streampb.Call{Id: 77, Cancel: true})
 		if len(reply.GetStatus()) > 0 || len(reply.GetResponse()) == 0 {
 			t.Errorf("Renew with a timeout of %d ms = %v, want success", ms, reply)
 		}
@@ -184,7 +186,7 @@ func blockProposals(n *testNode) *proposalGate {
 	var left time.Duration
 	gate.left = func() time.Duration { mu.Lock(); defer mu.Unlock(); return left }
 	n.locked(func() {
-		n.propose = func(ctx context.Context, ms []lease.Mutation) ([]lease.Outcome, error) {
+		n.propose = func(ctx context.Context, ms []protocol.Mutation) ([]protocol.Outcome, error) {
 			deadline, _ := ctx.Deadline()
 			mu.Lock()
 			left = time.Until(deadline)
@@ -195,7 +197,7 @@ func blockProposals(n *testNode) *proposalGate {
 			case <-ctx.Done():
 				return nil, ctx.Err()
 			case <-gate.unblock:
-				return make([]lease.Outcome, len(ms)), nil
+				return make([]protocol.Outcome, len(ms)), nil
 			}
 		}
 	})
@@ -222,26 +224,26 @@ func TestCallStreamHonorsTimeoutAndCancellation(t *testing.T) {
 		gate := blockProposals(n.testNode)
 		_, n.public = n.client()
 		stream := openCallStream(t, n.testNode)
-		send := func(call *leasepb.Call) {
-			require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: []*leasepb.Call{call}}))
+		send := func(call *streampb.Call) {
+			require.NoError(t, stream.Send(&streampb.CallBatch{Calls: []*streampb.Call{call}}))
 		}
-		send(&leasepb.Call{Id: 1, Method: leasepb.Method_METHOD_RENEW, TimeoutMs: 20, Request: encodedRenewal(t)})
+		send(&streampb.Call{Id: 1, Method: streampb.Method_METHOD_RENEW, TimeoutMs: 20, Request: encodedRenewal(t)})
 		await(t, "begun", gate.begun, 1)
 		if left := gate.left(); left != 20*time.Millisecond {
 			t.Errorf("timeout of 20 ms: handler deadline is in %v, want 20ms", left)
 		}
 		await(t, "timed out", gate.ended, 1)
-		send(&leasepb.Call{Id: 2, Method: leasepb.Method_METHOD_RENEW, Request: encodedRenewal(t)})
+		send(&streampb.Call{Id: 2, Method: streampb.Method_METHOD_RENEW, Request: encodedRenewal(t)})
 		await(t, "begun", gate.begun, 1)
 		if left := gate.left(); left != 30*time.Second {
 			t.Errorf("no timeout: handler deadline is in %v, want 30s", left)
 		}
-		send(&leasepb.Call{Id: 3, Cancel: true})
+		send(&streampb.Call{Id: 3, Cancel: true})
 		synctest.Wait()
 		if len(gate.ended) > 0 {
 			t.Fatal("ended by the cancellation of another call")
 		}
-		send(&leasepb.Call{Id: 2, Cancel: true})
+		send(&streampb.Call{Id: 2, Cancel: true})
 		await(t, "canceled", gate.ended, 1)
 	})
 }
@@ -255,9 +257,9 @@ func TestCallStreamLimitsConcurrentCalls(t *testing.T) {
 		_, n.public = n.client()
 		stream := openCallStream(t, n.testNode)
 		for id := range limit + more {
-			sendCalls(t, stream, &leasepb.Call{
+			sendCalls(t, stream, &streampb.Call{
 				Id:      uint64(id + 1),
-				Method:  leasepb.Method_METHOD_RENEW,
+				Method:  streampb.Method_METHOD_RENEW,
 				Request: encodedRenewal(t),
 			})
 		}
@@ -288,7 +290,7 @@ func TestCallStreamCountsUnreadReplies(t *testing.T) {
 			n.public = conn
 			stream := openCallStream(t, n.testNode)
 			for id := range calls {
-				sendCalls(t, stream, &leasepb.Call{Id: uint64(id + 1), Method: leasepb.Method_METHOD_GET, Request: request})
+				sendCalls(t, stream, &streampb.Call{Id: uint64(id + 1), Method: streampb.Method_METHOD_GET, Request: request})
 			}
 			synctest.Wait()
 			if used := gauge(t, n.testNode, unreadBytes); used < calls*value/2 || used > calls*value*2 {
@@ -315,9 +317,9 @@ func TestCallStreamDisconnectCancelsCalls(t *testing.T) {
 	n := startLeader(t)
 	gate := blockProposals(n)
 	ctx, cancel := context.WithCancel(t.Context())
-	stream, err := leasepb.NewCallStreamServiceClient(n.public).Stream(ctx)
+	stream, err := streampb.NewCallStreamServiceClient(n.public).Stream(ctx)
 	require.NoError(t, err)
-	sendCalls(t, stream, &leasepb.Call{Id: 1, Method: leasepb.Method_METHOD_RENEW, Request: encodedRenewal(t)})
+	sendCalls(t, stream, &streampb.Call{Id: 1, Method: streampb.Method_METHOD_RENEW, Request: encodedRenewal(t)})
 	await(t, "begun", gate.begun, 1)
 	cancel()
 	await(t, "ended", gate.ended, 1)
@@ -326,8 +328,8 @@ func TestCallStreamDisconnectCancelsCalls(t *testing.T) {
 // A connection may have eight call streams. The ninth is rejected, and closing one makes room for another.
 func TestCallStreamsPerConnectionAreLimited(t *testing.T) {
 	n := startLeader(t)
-	call := &leasepb.Call{Id: 1, Method: leasepb.Method_METHOD_RENEW, Request: encodedRenewal(t)}
-	var open []leasepb.CallStreamService_StreamClient
+	call := &streampb.Call{Id: 1, Method: streampb.Method_METHOD_RENEW, Request: encodedRenewal(t)}
+	var open []streampb.CallStreamService_StreamClient
 	const maxStreams = 8
 	for range maxStreams {
 		open = append(open, openCallStream(t, n))

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/peerpb"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -232,7 +233,7 @@ func upToDate(states []*peerpb.StateResponse) []*peerpb.StateResponse {
 	}
 	current := make([]*peerpb.StateResponse, len(states))
 	for i, state := range states {
-		if state.GetHealthy() && !lease.Lagging(state.GetAppliedIndex(), furthest) {
+		if state.GetHealthy() && !protocol.Lagging(state.GetAppliedIndex(), furthest) {
 			current[i] = state
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -48,7 +49,7 @@ func (g clusterGuard) check(ctx context.Context, method string) error {
 		return nil
 	}
 
-	if err := lease.ValidateClusterID(expected); err != nil {
+	if err := protocol.ValidateClusterID(expected); err != nil {
 		return statusWithoutLeader(err)
 	}
 	if actual != "" {
@@ -145,8 +146,8 @@ func (s *leaseServer) readLeader(consistency lease.Consistency) *leasepb.Leader 
 
 // batchLeader returns the leader for the response to a batch. The response counts as confirmed by a
 // quorum only if at least one of its mutations has succeeded.
-func (s *leaseServer) batchLeader(outcomes []lease.Outcome) *leasepb.Leader {
-	if slices.ContainsFunc(outcomes, func(o lease.Outcome) bool { return o.Err == nil }) {
+func (s *leaseServer) batchLeader(outcomes []protocol.Outcome) *leasepb.Leader {
+	if slices.ContainsFunc(outcomes, func(o protocol.Outcome) bool { return o.Err == nil }) {
 		return s.confirmedLeader()
 	}
 	return s.leader()

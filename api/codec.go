@@ -16,6 +16,7 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/callstream"
 	"github.com/leasenode/leasenode/internal/rpc/peerpb"
+	"github.com/leasenode/leasenode/internal/rpc/streampb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -202,7 +203,7 @@ func repeatedFieldOf(request any) (repeatedField, bool) {
 		return repeatedField{"releases", 4, lease.MaxBatchRelease}, true
 	case *leasepb.RetireRequest:
 		return repeatedField{"keys", 1, lease.MaxBatchRetire}, true
-	case *leasepb.CallBatch:
+	case *streampb.CallBatch:
 		return repeatedField{"calls", 1, callstream.MaxBatchCalls}, true
 	case *leasepb.ChangeSettingsRequest:
 		return repeatedField{"settings", 1, maxElements}, true

@@ -19,6 +19,7 @@ import (
 
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/callstream"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/server/access"
@@ -42,13 +43,13 @@ type fakeNode struct {
 	leader    api.Leader
 	members   []api.Member
 	reading   lease.Instant // the leader's current time; Tick copies it to now
-	propose   func(ctx context.Context, ms []lease.Mutation) ([]lease.Outcome, error)
+	propose   func(ctx context.Context, ms []protocol.Mutation) ([]protocol.Outcome, error)
 	confirm   func(ctx context.Context) error
 	tick      func(ctx context.Context) error
-	wait      func(ctx context.Context, poll lease.Poll) (lease.Result, error)
-	releaseTo func(ctx context.Context, m lease.Mutation, to string) (lease.Result, error)
-	ticks     int              // the calls of Tick so far
-	proposed  []lease.Mutation // the arguments of Propose so far
+	wait      func(ctx context.Context, poll protocol.Poll) (lease.Result, error)
+	releaseTo func(ctx context.Context, m protocol.Mutation, to string) (lease.Result, error)
+	ticks     int                 // the calls of Tick so far
+	proposed  []protocol.Mutation // the arguments of Propose so far
 
 	now       lease.Instant  // the time in the last applied log entry
 	records   []lease.Record // sorted by key
@@ -77,7 +78,7 @@ func (f *fakeNode) locked(change func()) {
 	change()
 }
 
-func (f *fakeNode) Propose(ctx context.Context, ms []lease.Mutation) ([]lease.Outcome, error) {
+func (f *fakeNode) Propose(ctx context.Context, ms []protocol.Mutation) ([]protocol.Outcome, error) {
 	f.mu.Lock()
 	f.proposed = append(f.proposed, ms...)
 	propose, now := f.propose, f.now
@@ -85,7 +86,7 @@ func (f *fakeNode) Propose(ctx context.Context, ms []lease.Mutation) ([]lease.Ou
 	if propose != nil {
 		return propose(ctx, ms)
 	}
-	outcomes := make([]lease.Outcome, len(ms))
+	outcomes := make([]protocol.Outcome, len(ms))
 	for i, m := range ms {
 		outcomes[i].Result = lease.Result{
 			Record: lease.Record{
@@ -99,14 +100,14 @@ func (f *fakeNode) Propose(ctx context.Context, ms []lease.Mutation) ([]lease.Ou
 			Remaining: m.TTL,
 			Changed:   true,
 		}
-		if m.Op == lease.OpOpenSession || m.Op == lease.OpRenewSession {
-			outcomes[i] = lease.Outcome{Session: &lease.SessionResult{Session: lease.Session{ID: 1, Identity: m.Identity}}}
+		if m.Op == protocol.OpOpenSession || m.Op == protocol.OpRenewSession {
+			outcomes[i] = protocol.Outcome{Session: &lease.SessionResult{Session: lease.Session{ID: 1, Identity: m.Identity}}}
 		}
 	}
 	return outcomes, nil
 }
 
-func (f *fakeNode) Wait(ctx context.Context, poll lease.Poll) (lease.Result, error) {
+func (f *fakeNode) Wait(ctx context.Context, poll protocol.Poll) (lease.Result, error) {
 	return f.wait(ctx, poll)
 }
 
@@ -114,7 +115,7 @@ func (f *fakeNode) Waiters(lease.WaitersRequest) (lease.WaitersPage, error) {
 	return lease.WaitersPage{}, nil
 }
 
-func (f *fakeNode) ReleaseTo(ctx context.Context, m lease.Mutation, to string) (lease.Result, error) {
+func (f *fakeNode) ReleaseTo(ctx context.Context, m protocol.Mutation, to string) (lease.Result, error) {
 	return f.releaseTo(ctx, m, to)
 }
 
@@ -204,12 +205,12 @@ func (f *fakeNode) Get(key string) (query.View, error) {
 }
 
 // DryRun lets a mutation succeed if it names an unexpired lease.
-func (f *fakeNode) DryRun(m lease.Mutation) (lease.Outcome, error) {
+func (f *fakeNode) DryRun(m protocol.Mutation) (protocol.Outcome, error) {
 	view, err := f.Get(m.Key)
 	if view.Record.Owner != m.Owner || view.Record.Epoch != m.Epoch {
-		return lease.Outcome{Err: &lease.LostError{}}, err
+		return protocol.Outcome{Err: &lease.LostError{}}, err
 	}
-	return lease.Outcome{Result: lease.Result{Changed: !view.Record.ExpiredAt(view.Now)}}, err
+	return protocol.Outcome{Result: lease.Result{Changed: !view.Record.ExpiredAt(view.Now)}}, err
 }
 
 func (f *fakeNode) List(q query.List) (query.ListView, error) {
@@ -263,7 +264,7 @@ const backloggedSession = 99
 
 func (f *fakeNode) Unacknowledged(id lease.SessionID, _ uint64) uint64 {
 	if id == backloggedSession {
-		return lease.MaxDetachedKeys
+		return protocol.MaxDetachedKeys
 	}
 	return 0
 }
@@ -340,8 +341,8 @@ func startWith(t *testing.T, id string, change func(*fakeNode, *api.Config)) *te
 	f := &fakeNode{
 		id:      id,
 		applied: 42,
-		now:     lease.InstantFromMillis(1_000_000),
-		reading: lease.InstantFromMillis(1_000_000),
+		now:     protocol.InstantFromMillis(1_000_000),
+		reading: protocol.InstantFromMillis(1_000_000),
 		peers:   map[string]grpc.ClientConnInterface{},
 	}
 	f.members = []api.Member{
@@ -449,7 +450,7 @@ func testContext(t *testing.T) context.Context {
 }
 
 // at returns a time on the cluster clock. The clock of a new node is at(1_000_000).
-func at(ms int64) lease.Instant { return lease.InstantFromMillis(ms) }
+func at(ms int64) lease.Instant { return protocol.InstantFromMillis(ms) }
 
 func renewal(key string) *leasepb.RenewRequest {
 	return &leasepb.RenewRequest{Key: key, Owner: "o", Epoch: 1, TtlMs: 1000}

@@ -19,6 +19,7 @@ import (
 	"github.com/leasenode/leasenode/api/internal/watch"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/internal/test/bubble"
@@ -54,7 +55,7 @@ rules: [{identities: [noisy, quiet, loud], permissions: [hold], keys: ["k*"]}]
 	n.bubbleNode = startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
 		f.callBudget = budget
 		f.access = access.NewControl(policy)
-		f.wait = func(ctx context.Context, _ lease.Poll) (lease.Result, error) {
+		f.wait = func(ctx context.Context, _ protocol.Poll) (lease.Result, error) {
 			n.begun <- struct{}{}
 			select {
 			case <-n.park:
@@ -181,9 +182,9 @@ func TestFlowIsForwardedAndCannotBeForged(t *testing.T) {
 	leader, follower := startPair(t)
 	flows := make(chan string, 1)
 	leader.locked(func() {
-		leader.propose = func(ctx context.Context, ms []lease.Mutation) ([]lease.Outcome, error) {
+		leader.propose = func(ctx context.Context, ms []protocol.Mutation) ([]protocol.Outcome, error) {
 			flows <- flow.Of(ctx)
-			return make([]lease.Outcome, len(ms)), nil
+			return make([]protocol.Outcome, len(ms)), nil
 		}
 	})
 	for _, n := range []*testNode{leader, follower} {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
@@ -101,8 +102,8 @@ func TestForwardPreservesRejection(t *testing.T) {
 		Remaining: 500 * time.Millisecond,
 	}
 	leader.locked(func() {
-		leader.propose = func(context.Context, []lease.Mutation) ([]lease.Outcome, error) {
-			return []lease.Outcome{{Err: held}}, nil
+		leader.propose = func(context.Context, []protocol.Mutation) ([]protocol.Outcome, error) {
+			return []protocol.Outcome{{Err: held}}, nil
 		}
 	})
 	_, err := follower.leases.Acquire(testContext(t), &leasepb.AcquireRequest{Key: "k", Owner: "o", TtlMs: 1000})
@@ -147,9 +148,9 @@ func TestNewLeaderQueuesCallsUntilTermOpens(t *testing.T) {
 	n.locked(func() {
 		n.leader = api.Leader{ID: "n2", APIAddr: "n2:7201"}
 		open := func() { n.locked(func() { n.leads = true }) }
-		n.propose = func(_ context.Context, ms []lease.Mutation) ([]lease.Outcome, error) {
+		n.propose = func(_ context.Context, ms []protocol.Mutation) ([]protocol.Outcome, error) {
 			open()
-			return make([]lease.Outcome, len(ms)), nil
+			return make([]protocol.Outcome, len(ms)), nil
 		}
 		n.confirm = func(context.Context) error { open(); return nil }
 	})
@@ -189,7 +190,7 @@ func TestForwardDoesNotLoop(t *testing.T) {
 func TestForwardToDeposedLeaderIsUnavailable(t *testing.T) {
 	n := startLeader(t)
 	n.locked(func() {
-		n.propose = func(context.Context, []lease.Mutation) ([]lease.Outcome, error) {
+		n.propose = func(context.Context, []protocol.Mutation) ([]protocol.Outcome, error) {
 			n.locked(func() { n.leads, n.leader = false, api.Leader{ID: "n2", APIAddr: "n2:7201"} })
 			return nil, fmt.Errorf("deposed: %w", lease.ErrUnavailable)
 		}
@@ -233,7 +234,7 @@ func hangCalls(leader *testNode) <-chan struct{} {
 	reached := make(chan struct{}, 1)
 	hang := func(ctx context.Context) error { reached <- struct{}{}; <-ctx.Done(); return ctx.Err() }
 	leader.locked(func() {
-		leader.propose = func(ctx context.Context, _ []lease.Mutation) ([]lease.Outcome, error) {
+		leader.propose = func(ctx context.Context, _ []protocol.Mutation) ([]protocol.Outcome, error) {
 			return nil, hang(ctx)
 		}
 		leader.confirm = hang
@@ -294,7 +295,9 @@ func TestForwardUnsentCallIsUnavailable(t *testing.T) {
 func TestForwardFailureWithoutReasonIsConservative(t *testing.T) {
 	n := startLeader(t)
 	n.locked(func() {
-		n.propose = func(context.Context, []lease.Mutation) ([]lease.Outcome, error) { return nil, errors.New("a bug") }
+		n.propose = func(context.Context, []protocol.Mutation) ([]protocol.Outcome, error) {
+			return nil, errors.New("a bug")
+		}
 		n.confirm = func(context.Context) error { return errors.New("a bug") }
 	})
 	_, err := n.leases.Renew(testContext(t), renewal("k"))
@@ -302,7 +305,7 @@ func TestForwardFailureWithoutReasonIsConservative(t *testing.T) {
 	_, err = n.leases.Get(testContext(t), &leasepb.GetRequest{Key: "k"})
 	wantCode(t, err, wire.Reads, lease.CodeUnavailable)
 	n.locked(func() {
-		n.propose = func(context.Context, []lease.Mutation) ([]lease.Outcome, error) { return nil, nil }
+		n.propose = func(context.Context, []protocol.Mutation) ([]protocol.Outcome, error) { return nil, nil }
 	})
 	_, err = n.leases.Renew(testContext(t), renewal("k"))
 	wantCode(t, err, wire.Mutates, lease.CodeOutcomeUnknown)
@@ -312,8 +315,8 @@ func TestForwardFailureWithoutReasonIsConservative(t *testing.T) {
 func TestBatchRenewHasResultPerRenewal(t *testing.T) {
 	leader, follower := startPair(t)
 	leader.locked(func() {
-		leader.propose = func(_ context.Context, ms []lease.Mutation) ([]lease.Outcome, error) {
-			outcomes := make([]lease.Outcome, len(ms))
+		leader.propose = func(_ context.Context, ms []protocol.Mutation) ([]protocol.Outcome, error) {
+			outcomes := make([]protocol.Outcome, len(ms))
 			for i, m := range ms {
 				switch m.Key {
 				case "lost":
@@ -358,13 +361,13 @@ func TestBatchRenewHasResultPerRenewal(t *testing.T) {
 // succeeds (the code ""), and each result has its own error.
 func TestBatchFailsAsAWholeIfUnserved(t *testing.T) {
 	leader, _ := startPair(t)
-	for want, outcomes := range map[lease.Code][]lease.Outcome{
+	for want, outcomes := range map[lease.Code][]protocol.Outcome{
 		lease.CodeUnavailable:    {{Err: lease.ErrUnavailable}, {Err: lease.ErrUnavailable}},
 		lease.CodeOutcomeUnknown: {{Err: lease.ErrOutcomeUnknown}, {Err: lease.ErrOutcomeUnknown}},
 		"":                       {{Err: lease.ErrUnavailable}, {Err: lease.ErrOutcomeUnknown}},
 	} {
 		leader.locked(func() {
-			leader.propose = func(context.Context, []lease.Mutation) ([]lease.Outcome, error) { return outcomes, nil }
+			leader.propose = func(context.Context, []protocol.Mutation) ([]protocol.Outcome, error) { return outcomes, nil }
 		})
 		_, err := leader.leases.BatchRenew(testContext(t), &leasepb.BatchRenewRequest{Renewals: []*leasepb.RenewRequest{renewal("a"), renewal("b")}})
 		if lease.CodeOf(wire.FromCall(err, wire.Mutates)) != want {
@@ -378,8 +381,8 @@ func TestBatchFailsAsAWholeIfUnserved(t *testing.T) {
 func TestBatchReleaseHasResultPerRelease(t *testing.T) {
 	leader, follower := startPair(t)
 	leader.locked(func() {
-		leader.propose = func(_ context.Context, ms []lease.Mutation) ([]lease.Outcome, error) {
-			outcomes := make([]lease.Outcome, len(ms))
+		leader.propose = func(_ context.Context, ms []protocol.Mutation) ([]protocol.Outcome, error) {
+			outcomes := make([]protocol.Outcome, len(ms))
 			for i, m := range ms {
 				outcomes[i].Result = lease.Result{Record: lease.Record{Key: m.Key, Epoch: m.Epoch}}
 				if m.Key == "unknown" {

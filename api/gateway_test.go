@@ -18,6 +18,7 @@ import (
 
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/server/web"
 	"github.com/leasenode/leasenode/internal/test/polltest"
@@ -105,7 +106,7 @@ func TestHTTPCallsUseInterceptors(t *testing.T) {
 	leader, follower := startPair(t)
 	var left time.Duration
 	leader.locked(func() {
-		leader.propose = func(ctx context.Context, ms []lease.Mutation) ([]lease.Outcome, error) {
+		leader.propose = func(ctx context.Context, ms []protocol.Mutation) ([]protocol.Outcome, error) {
 			deadline, _ := ctx.Deadline()
 			left = time.Until(deadline)
 			return grantLarge(ctx, ms)

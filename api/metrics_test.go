@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -19,7 +20,7 @@ import (
 func blockCalls(n *testNode) <-chan struct{} {
 	begun := make(chan struct{}, 100)
 	n.locked(func() {
-		n.propose = func(ctx context.Context, ms []lease.Mutation) ([]lease.Outcome, error) {
+		n.propose = func(ctx context.Context, ms []protocol.Mutation) ([]protocol.Outcome, error) {
 			begun <- struct{}{}
 			<-ctx.Done()
 			return nil, lease.ErrOutcomeUnknown

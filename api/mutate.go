@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -15,7 +16,7 @@ import (
 // On the leader, propose() and proposeAll() pass a mutation to [leaseServer.proposeAsCaller], which applies the
 // client's rate quota. replicate() then hands it to Raft.
 
-// Acquire implements leasepb.LeaseServiceServer. The request is converted to a [lease.Poll], which is the
+// Acquire implements leasepb.LeaseServiceServer. The request is converted to a [protocol.Poll], which is the
 // mutation together with how long it may wait if the key is held.
 func (s *leaseServer) Acquire(ctx context.Context, req *leasepb.AcquireRequest) (*leasepb.Result, error) {
 	poll, err := wire.PollFromProto(req)
@@ -97,21 +98,21 @@ func (s *leaseServer) leader() *leasepb.Leader {
 }
 
 // propose proposes one mutation, and returns its response.
-func (s *leaseServer) propose(ctx context.Context, m lease.Mutation) (*leasepb.Result, error) {
-	return s.onlyOutcomeToProto(s.proposeAll(ctx, []lease.Mutation{m}))
+func (s *leaseServer) propose(ctx context.Context, m protocol.Mutation) (*leasepb.Result, error) {
+	return s.onlyOutcomeToProto(s.proposeAll(ctx, []protocol.Mutation{m}))
 }
 
 // releaseTo proposes a release that hands the key to the named waiting owner.
-func (s *leaseServer) releaseTo(ctx context.Context, m lease.Mutation, to string) (*leasepb.Result, error) {
-	handOver := func(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
+func (s *leaseServer) releaseTo(ctx context.Context, m protocol.Mutation, to string) (*leasepb.Result, error) {
+	handOver := func(ctx context.Context, mutations []protocol.Mutation) ([]protocol.Outcome, error) {
 		result, err := s.node.Backend().ReleaseTo(ctx, mutations[0], to)
-		return []lease.Outcome{{Result: result}}, err
+		return []protocol.Outcome{{Result: result}}, err
 	}
-	return s.onlyOutcomeToProto(s.proposeAsCaller(ctx, []lease.Mutation{m}, handOver))
+	return s.onlyOutcomeToProto(s.proposeAsCaller(ctx, []protocol.Mutation{m}, handOver))
 }
 
 // onlyOutcomeToProto converts the return values of a proposal of one mutation to a response.
-func (s *leaseServer) onlyOutcomeToProto(outcomes []lease.Outcome, err error) (*leasepb.Result, error) {
+func (s *leaseServer) onlyOutcomeToProto(outcomes []protocol.Outcome, err error) (*leasepb.Result, error) {
 	if err != nil {
 		return nil, err
 	}
@@ -129,7 +130,7 @@ func (s *leaseServer) resultToProto(result lease.Result, err error) (*leasepb.Re
 }
 
 // proposeAll proposes at least one mutation, within the caller's quota.
-func (s *leaseServer) proposeAll(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
+func (s *leaseServer) proposeAll(ctx context.Context, mutations []protocol.Mutation) ([]protocol.Outcome, error) {
 	return s.proposeAsCaller(ctx, mutations, s.replicate)
 }
 
@@ -138,7 +139,7 @@ func (s *leaseServer) proposeAll(ctx context.Context, mutations []lease.Mutation
 // If all outcomes are UNAVAILABLE, or all are OUTCOME_UNKNOWN, it fails the whole call instead. A client may
 // have sent the same batch to several nodes. It takes the first response and cancels the other attempts, so a
 // response that consists only of such errors could displace a useful one.
-func (s *leaseServer) replicate(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
+func (s *leaseServer) replicate(ctx context.Context, mutations []protocol.Mutation) ([]protocol.Outcome, error) {
 	outcomes, err := s.node.Backend().Propose(ctx, mutations)
 	if err != nil {
 		return outcomes, err
@@ -154,7 +155,7 @@ func (s *leaseServer) replicate(ctx context.Context, mutations []lease.Mutation)
 }
 
 // allFailedWith reports whether there are outcomes, and each is an error with that code.
-func allFailedWith(outcomes []lease.Outcome, code lease.Code) bool {
+func allFailedWith(outcomes []protocol.Outcome, code lease.Code) bool {
 	for _, o := range outcomes {
 		if lease.CodeOf(o.Err) != code {
 			return false

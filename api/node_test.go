@@ -19,6 +19,7 @@ import (
 
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/peerpb"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/internal/test/polltest"
@@ -180,8 +181,8 @@ func TestDefaultDeadlineIsApplied(t *testing.T) {
 func TestRequestsAreCounted(t *testing.T) {
 	leader, follower := startPair(t)
 	leader.locked(func() {
-		leader.propose = func(context.Context, []lease.Mutation) ([]lease.Outcome, error) {
-			return []lease.Outcome{{Err: &lease.LostError{Record: lease.Record{Key: "k"}}}}, nil
+		leader.propose = func(context.Context, []protocol.Mutation) ([]protocol.Outcome, error) {
+			return []protocol.Outcome{{Err: &lease.LostError{Record: lease.Record{Key: "k"}}}}, nil
 		}
 	})
 

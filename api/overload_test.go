@@ -13,6 +13,8 @@ import (
 	"github.com/leasenode/leasenode/api/internal/watch"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/internal/protocol"
+	"github.com/leasenode/leasenode/internal/rpc/streampb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/internal/test/bubble"
@@ -37,12 +39,12 @@ func TestRenewalBurstIsQueuedNotRejected(t *testing.T) {
 		const commit = 50 * time.Millisecond
 		began := time.Now()
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
-			f.propose = func(ctx context.Context, ms []lease.Mutation) ([]lease.Outcome, error) {
+			f.propose = func(ctx context.Context, ms []protocol.Mutation) ([]protocol.Outcome, error) {
 				if hidden := flow.Arrival(ctx).Sub(began); hidden >= commit {
 					t.Errorf("admission control does not see %v of waiting", hidden)
 				}
 				time.Sleep(commit)
-				return make([]lease.Outcome, len(ms)), nil
+				return make([]protocol.Outcome, len(ms)), nil
 			}
 		})
 		client, _ := n.client()
@@ -72,7 +74,7 @@ func TestCallBudgetRejectsAcquireWithRetryDelay(t *testing.T) {
 		waiting := paddedAcquire(20 << 10)
 		waiting.WaitMs = 100
 		for _, request := range []*leasepb.AcquireRequest{paddedAcquire(50 << 10), waiting} {
-			if _, err := client.Acquire(t.Context(), request); lease.RetryAfter(wire.FromCall(err, wire.Mutates)) == 0 {
+			if _, err := client.Acquire(t.Context(), request); protocol.RetryAfter(wire.FromCall(err, wire.Mutates)) == 0 {
 				t.Errorf("Acquire = %v, want a rejection with a retry delay", err)
 			}
 		}
@@ -84,16 +86,16 @@ func TestCallBudgetRejectsAcquireWithRetryDelay(t *testing.T) {
 func TestCallStreamDropsCallsThatExpireInQueue(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
-			f.propose = func(ctx context.Context, _ []lease.Mutation) ([]lease.Outcome, error) {
+			f.propose = func(ctx context.Context, _ []protocol.Mutation) ([]protocol.Outcome, error) {
 				<-ctx.Done()
 				return nil, lease.ErrUnavailable
 			}
 		})
 		_, n.public = n.client()
 		stream := openCallStream(t, n.testNode)
-		call := &leasepb.Call{Method: leasepb.Method_METHOD_RENEW, Request: encodedRenewal(t), TimeoutMs: 1000}
+		call := &streampb.Call{Method: streampb.Method_METHOD_RENEW, Request: encodedRenewal(t), TimeoutMs: 1000}
 		for _, count := range []int{1000, 10} {
-			require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: slices.Repeat([]*leasepb.Call{call}, count)}))
+			require.NoError(t, stream.Send(&streampb.CallBatch{Calls: slices.Repeat([]*streampb.Call{call}, count)}))
 			synctest.Wait()
 		}
 		require.Equal(t, map[string]int{"call_stream": 1}, n.throttled()) // one stream has waiting calls
@@ -116,7 +118,7 @@ func TestCancellationReachesLeader(t *testing.T) {
 	leader, follower := startPair(t)
 	proposed := make(chan context.Context, 1)
 	leader.mu.Lock()
-	leader.propose = func(ctx context.Context, _ []lease.Mutation) ([]lease.Outcome, error) {
+	leader.propose = func(ctx context.Context, _ []protocol.Mutation) ([]protocol.Outcome, error) {
 		proposed <- ctx
 		<-ctx.Done()
 		return nil, lease.ErrUnavailable

@@ -9,6 +9,7 @@ import (
 	"github.com/leasenode/leasenode/api/internal/admission"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/lease"
@@ -86,7 +87,7 @@ func isChargedOnArrival(request any) bool {
 
 // wasChargedOnArrival is [isChargedOnArrival] for the leader, which sees a mutation instead of its request.
 func wasChargedOnArrival(op lease.Op) bool {
-	return op == lease.OpAcquire || op == lease.OpForget || op == lease.OpOpenSession
+	return op == lease.OpAcquire || op == lease.OpForget || op == protocol.OpOpenSession
 }
 
 // watch admits a watch. The caller must call done when it ends.
@@ -108,7 +109,7 @@ func (n Config) identityQuota(identity string) access.IdentityQuota {
 }
 
 // withQuotas adds the cluster-wide quotas to an acquire. Only the leader calls it.
-func (n Config) withQuotas(ctx context.Context, p lease.Poll) lease.Poll {
+func (n Config) withQuotas(ctx context.Context, p protocol.Poll) protocol.Poll {
 	if n.Access != nil {
 		p.Mutation.Quota = n.Access.Policy().PrefixQuota(p.Mutation.Key)
 		p.WaiterQuota = n.identityQuota(flow.Of(ctx)).Waiters

@@ -5,18 +5,19 @@ import (
 
 	"github.com/leasenode/leasenode/api/internal/admission"
 	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
 // proposer proposes mutations, and returns an outcome for each.
-type proposer func(context.Context, []lease.Mutation) ([]lease.Outcome, error)
+type proposer func(context.Context, []protocol.Mutation) ([]protocol.Outcome, error)
 
 // proposeAsCaller proposes mutations under the caller's identity and within its rate quota.
 func (s *leaseServer) proposeAsCaller(
 	ctx context.Context,
-	mutations []lease.Mutation,
+	mutations []protocol.Mutation,
 	propose proposer,
-) ([]lease.Outcome, error) {
+) ([]protocol.Outcome, error) {
 	if err := addSessionIdentity(ctx, mutations); err != nil {
 		return nil, err
 	}
@@ -43,8 +44,8 @@ type failureMeter struct {
 }
 
 func (f failureMeter) propose(
-	ctx context.Context, mutations []lease.Mutation, next proposer,
-) ([]lease.Outcome, error) {
+	ctx context.Context, mutations []protocol.Mutation, next proposer,
+) ([]protocol.Outcome, error) {
 	// IsLeader is false until a new leader has applied its first entry. Before that, its state may be behind, and a
 	// lookup could miss a valid lease.
 	if f.quotas.InDebt(f.identity) && f.node.Backend().IsLeader() {
@@ -55,12 +56,12 @@ func (f failureMeter) propose(
 
 // proposeAndCount proposes mutations, and adds the wasted ones to the caller's debt.
 func (f failureMeter) proposeAndCount(
-	ctx context.Context, mutations []lease.Mutation, next proposer,
-) ([]lease.Outcome, error) {
+	ctx context.Context, mutations []protocol.Mutation, next proposer,
+) ([]protocol.Outcome, error) {
 	outcomes, err := next(ctx, mutations)
 	wasted := 0
 	for i, m := range mutations {
-		outcome := lease.Outcome{Err: err} // an error of the whole proposal applies to each mutation
+		outcome := protocol.Outcome{Err: err} // an error of the whole proposal applies to each mutation
 		if err == nil {
 			outcome = outcomes[i]
 		}
@@ -83,9 +84,9 @@ func (f failureMeter) charge() error {
 
 // isWasted reports whether m may have reached the log in vain: it failed, or it changed nothing. A successful renewal
 // never counts. Neither do the errors UNAVAILABLE and EXHAUSTED.
-func isWasted(m lease.Mutation, o lease.Outcome) bool {
+func isWasted(m protocol.Mutation, o protocol.Outcome) bool {
 	if o.Err == nil {
-		isRenewal := m.Op == lease.OpRenew || m.Op == lease.OpRenewSession
+		isRenewal := m.Op == lease.OpRenew || m.Op == protocol.OpRenewSession
 		return !o.Result.Changed && !isRenewal
 	}
 	// An unknown outcome counts, because a caller can cause it by canceling.
@@ -96,11 +97,11 @@ func isWasted(m lease.Mutation, o lease.Outcome) bool {
 // proposeInDebt proposes the mutations of a caller who is in debt. Those that can succeed are free. Each of the
 // others is charged, and is not proposed if that exceeds the caller's rate.
 func (f failureMeter) proposeInDebt(
-	ctx context.Context, mutations []lease.Mutation, next proposer,
-) ([]lease.Outcome, error) {
+	ctx context.Context, mutations []protocol.Mutation, next proposer,
+) ([]protocol.Outcome, error) {
 	backend := f.node.Backend()
-	outcomes := make([]lease.Outcome, len(mutations))
-	var admitted []lease.Mutation
+	outcomes := make([]protocol.Outcome, len(mutations))
+	var admitted []protocol.Mutation
 	for i, m := range mutations {
 		if !canSucceed(m, backend) {
 			outcomes[i].Err = f.charge()
@@ -133,8 +134,8 @@ func (f failureMeter) proposeInDebt(
 }
 
 // canSucceed reports whether m would be of use in state: see [isWasted].
-func canSucceed(m lease.Mutation, state State) bool {
-	if m.Op == lease.OpRenewSession {
+func canSucceed(m protocol.Mutation, state State) bool {
+	if m.Op == protocol.OpRenewSession {
 		s, ok := state.Session(m.Session)
 		return ok && s.Owner == m.Owner && s.Identity == m.Identity
 	}

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
@@ -20,7 +21,7 @@ import (
 //
 // Here every release that is proposed fails, in one of three ways.
 func TestQuotaDebt(t *testing.T) {
-	for name, outcome := range map[string]lease.Outcome{
+	for name, outcome := range map[string]protocol.Outcome{
 		"lost":      {Err: &lease.LostError{}},
 		"unknown":   {Err: lease.ErrOutcomeUnknown},
 		"unchanged": {},
@@ -33,8 +34,8 @@ func TestQuotaDebt(t *testing.T) {
 						{Key: "ended", Owner: "o", Epoch: 1},
 						{Key: "held", Owner: "o", Epoch: 1, LeaseUntil: n.now.Add(time.Hour)},
 					}
-					n.propose = func(_ context.Context, ms []lease.Mutation) ([]lease.Outcome, error) {
-						return slices.Repeat([]lease.Outcome{outcome}, len(ms)), nil
+					n.propose = func(_ context.Context, ms []protocol.Mutation) ([]protocol.Outcome, error) {
+						return slices.Repeat([]protocol.Outcome{outcome}, len(ms)), nil
 					}
 				})
 				client, _ := n.client()

@@ -9,6 +9,7 @@ import (
 	"github.com/leasenode/leasenode/api/internal/admission"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -102,9 +103,9 @@ func inSessionQueue(ctx context.Context) context.Context {
 // full size is still counted once it is built.
 func (n Config) detachedBytes(r *leasepb.RenewSessionRequest) int {
 	unacknowledged := n.Backend().Unacknowledged(lease.SessionID(r.GetSession()), r.GetAcknowledged())
-	keys := int(min(unacknowledged, lease.MaxDetachedKeys))
+	keys := int(min(unacknowledged, protocol.MaxDetachedKeys))
 	if keys <= maxUnreservedDetachments {
 		return 0
 	}
-	return min(keys*lease.MaxKeyBytes, lease.MaxDetachedBytes) + keys*detachedKeyOverhead
+	return min(keys*lease.MaxKeyBytes, protocol.MaxDetachedBytes) + keys*detachedKeyOverhead
 }

@@ -18,6 +18,8 @@ import (
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/api/internal/watch"
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
+	"github.com/leasenode/leasenode/internal/rpc/streampb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/internal/test/bubble"
@@ -52,8 +54,8 @@ func fullBatch() *leasepb.BatchRenewRequest {
 }
 
 // grantLarge returns a distinct record of about 4 KiB for each mutation, unless its key is "small".
-func grantLarge(_ context.Context, ms []lease.Mutation) ([]lease.Outcome, error) {
-	outcomes := make([]lease.Outcome, len(ms))
+func grantLarge(_ context.Context, ms []protocol.Mutation) ([]protocol.Outcome, error) {
+	outcomes := make([]protocol.Outcome, len(ms))
 	for i, m := range ms {
 		r := lease.Record{Key: m.Key, Owner: m.Owner, Epoch: m.Epoch, LeaseUntil: at(2_000_000)}
 		if m.Key != "small" {
@@ -358,11 +360,11 @@ func TestUnreadSmallResponsesStayWithinTheBudget(t *testing.T) {
 			}
 		},
 		"on a call stream": func(t *testing.T, conn *grpc.ClientConn) {
-			var batch leasepb.CallBatch
+			var batch streampb.CallBatch
 			for id := range uint64(calls) {
-				batch.Calls = append(batch.Calls, &leasepb.Call{Id: id, Method: leasepb.Method_METHOD_GET, Request: encoded})
+				batch.Calls = append(batch.Calls, &streampb.Call{Id: id, Method: streampb.Method_METHOD_GET, Request: encoded})
 			}
-			stream, err := leasepb.NewCallStreamServiceClient(conn).Stream(t.Context())
+			stream, err := streampb.NewCallStreamServiceClient(conn).Stream(t.Context())
 			require.NoError(t, err)
 			_ = stream.Send(&batch)
 		},

@@ -11,6 +11,7 @@ import (
 	"github.com/leasenode/leasenode/api/internal/admission"
 	"github.com/leasenode/leasenode/api/internal/watch"
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -56,7 +57,7 @@ type routedCall[Request, Response any] struct {
 	remote func(leasepb.LeaseServiceClient, context.Context, Request, ...grpc.CallOption) (Response, error)
 }
 
-func operationOf(m lease.Mutation) wire.OperationName {
+func operationOf(m protocol.Mutation) wire.OperationName {
 	return wire.OperationName{Name: m.Op.String(), Key: m.Key}
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/leasenode/leasenode/api/internal/watch"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/peerpb"
+	"github.com/leasenode/leasenode/internal/rpc/streampb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
@@ -117,7 +118,7 @@ func NewPublicServer(n Config, health *Health, registry prometheus.Registerer) (
 
 	n.register(server, &leasepb.LeaseService_ServiceDesc, service)
 	callStreams := newCallStreamServer(service, intercept.call, maxStreams, metrics.throttled)
-	n.register(server, &leasepb.CallStreamService_ServiceDesc, callStreams)
+	n.register(server, &streampb.CallStreamService_ServiceDesc, callStreams)
 	cluster := &clusterServer{node: n, authorizer: authorize}
 	n.register(server, &leasepb.ClusterService_ServiceDesc, cluster)
 	registerStandardServices(server, n, health)
@@ -177,7 +178,7 @@ func NewPeerServer(n Config, public *PublicServer) *grpc.Server {
 	service := &leaseServer{node: n, mode: localOnly, quotas: public.quotas}
 	n.register(server, &leasepb.LeaseService_ServiceDesc, service)
 	callStreams := newCallStreamServer(service, intercept.call, maxPeerCalls, public.throttled)
-	n.register(server, &leasepb.CallStreamService_ServiceDesc, callStreams)
+	n.register(server, &streampb.CallStreamService_ServiceDesc, callStreams)
 	n.register(server, &leasepb.ClusterService_ServiceDesc, &clusterServer{node: n, mode: localOnly})
 	n.register(server, &peerpb.PeerService_ServiceDesc, &peerServer{node: n})
 	return server

@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/lease"
@@ -36,11 +37,11 @@ func callerOf(ctx context.Context) string {
 
 // addSessionIdentity sets the caller's identity in those mutations that open or name a session. A session
 // belongs to the identity that has opened it, and no other may use it.
-func addSessionIdentity(ctx context.Context, mutations []lease.Mutation) error {
+func addSessionIdentity(ctx context.Context, mutations []protocol.Mutation) error {
 	identity := callerOf(ctx)
 	for i := range mutations {
 		m := &mutations[i]
-		usesSession := m.Session != 0 || m.Op == lease.OpOpenSession
+		usesSession := m.Session != 0 || m.Op == protocol.OpOpenSession
 		if !usesSession {
 			continue
 		}
@@ -72,7 +73,7 @@ func (s *leaseServer) OpenSession(
 		remote:    leasepb.LeaseServiceClient.OpenSession,
 		local: func(ctx context.Context) (*leasepb.SessionResponse, error) {
 			m.SessionQuota = uint64(s.node.identityQuota(callerOf(ctx)).Sessions)
-			outcomes, err := s.proposeAll(ctx, []lease.Mutation{m})
+			outcomes, err := s.proposeAll(ctx, []protocol.Mutation{m})
 			if err != nil {
 				return nil, err
 			}
@@ -105,12 +106,12 @@ func (s *leaseServer) renewSession(ctx context.Context, r lease.RenewSessionRequ
 		return nil, err
 	}
 	releaseCount := len(r.Releases)
-	mutations := make([]lease.Mutation, 0, releaseCount+1)
+	mutations := make([]protocol.Mutation, 0, releaseCount+1)
 	for _, release := range r.Releases {
-		mutations = append(mutations, release.Mutation())
+		mutations = append(mutations, protocol.MutationOf(release))
 	}
 
-	outcomes, err := s.proposeAll(ctx, append(mutations, r.Mutation()))
+	outcomes, err := s.proposeAll(ctx, append(mutations, protocol.MutationOf(r)))
 	if err != nil {
 		return nil, err
 	}
@@ -131,7 +132,7 @@ func (s *leaseServer) renewSession(ctx context.Context, r lease.RenewSessionRequ
 // partialFailure returns [lease.ErrOutcomeUnknown] if the renewal or any of its releases has failed. The client gets
 // one result for the whole request, and cannot be told which parts were applied. Releasing a lease that is already lost
 // is no failure.
-func partialFailure(outcomes []lease.Outcome) error {
+func partialFailure(outcomes []protocol.Outcome) error {
 	for _, o := range outcomes {
 		if o.Err != nil && !isLost(o.Err) {
 			return fmt.Errorf("%w: a part failed: %v", lease.ErrOutcomeUnknown, o.Err)
@@ -188,7 +189,7 @@ func permittedReleases(policy *access.Policy, identity string, all []lease.Relea
 func (s *leaseServer) detachForbidden(ctx context.Context, policy *access.Policy, r lease.RenewSessionRequest) error {
 	backend := s.node.Backend()
 	identity := callerOf(ctx)
-	renewal := r.Mutation()
+	renewal := protocol.MutationOf(r)
 	renewal.Identity = identity
 	// If the session is not the caller's, leave it alone: the caller's permissions say nothing about
 	// another client's keys.
@@ -217,11 +218,11 @@ func (s *leaseServer) detachForbidden(ctx context.Context, policy *access.Policy
 const detachBatch = 4000
 
 // detach detaches keys from the session of renewal. It does not count against the caller's quota.
-func (s *leaseServer) detach(ctx context.Context, renewal lease.Mutation, keys []string) error {
-	mutations := make([]lease.Mutation, len(keys))
+func (s *leaseServer) detach(ctx context.Context, renewal protocol.Mutation, keys []string) error {
+	mutations := make([]protocol.Mutation, len(keys))
 	for i, key := range keys {
-		mutations[i] = lease.Mutation{
-			Op:       lease.OpDetach,
+		mutations[i] = protocol.Mutation{
+			Op:       protocol.OpDetach,
 			Key:      key,
 			Owner:    renewal.Owner,
 			Session:  renewal.Session,
@@ -238,7 +239,7 @@ func (s *leaseServer) detach(ctx context.Context, renewal lease.Mutation, keys [
 
 // sessionResponse converts the outcome of opening or renewing a session. It adds a page of the
 // detached keys that the client has not acknowledged.
-func (s *leaseServer) sessionResponse(o lease.Outcome) (*leasepb.SessionResponse, error) {
+func (s *leaseServer) sessionResponse(o protocol.Outcome) (*leasepb.SessionResponse, error) {
 	if o.Err != nil {
 		return nil, o.Err
 	}

@@ -14,6 +14,8 @@ import (
 
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
+	"github.com/leasenode/leasenode/internal/rpc/streampb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/lease"
@@ -42,8 +44,8 @@ func TestRenewSessionSucceedsOnlyWithItsReleases(t *testing.T) {
 		{renewal: &lease.SessionLostError{}, want: lease.CodeSessionLost},
 	} {
 		n.locked(func() {
-			n.propose = func(context.Context, []lease.Mutation) ([]lease.Outcome, error) {
-				return []lease.Outcome{{Err: c.release}, {Session: &lease.SessionResult{}, Err: c.renewal}}, nil
+			n.propose = func(context.Context, []protocol.Mutation) ([]protocol.Outcome, error) {
+				return []protocol.Outcome{{Err: c.release}, {Session: &lease.SessionResult{}, Err: c.renewal}}, nil
 			}
 		})
 		_, err := leasepb.NewLeaseServiceClient(n.public).RenewSession(ctx, req)
@@ -55,13 +57,13 @@ func TestRenewSessionSucceedsOnlyWithItsReleases(t *testing.T) {
 // sendSessionRenewal sends req on a call stream, a gRPC stream that carries many calls. flow is the client identity
 // that the call claims, if any.
 func sendSessionRenewal(
-	t *testing.T, stream leasepb.CallStreamService_StreamClient, req *leasepb.RenewSessionRequest, flow []byte,
+	t *testing.T, stream streampb.CallStreamService_StreamClient, req *leasepb.RenewSessionRequest, flow []byte,
 ) {
 	t.Helper()
 	encoded, err := proto.Marshal(req)
 	require.NoError(t, err)
-	call := &leasepb.Call{Method: leasepb.Method_METHOD_RENEW_SESSION, Request: encoded, Flow: flow}
-	require.NoError(t, stream.Send(&leasepb.CallBatch{Calls: []*leasepb.Call{call}}))
+	call := &streampb.Call{Method: streampb.Method_METHOD_RENEW_SESSION, Request: encoded, Flow: flow}
+	require.NoError(t, stream.Send(&streampb.CallBatch{Calls: []*streampb.Call{call}}))
 }
 
 // A reload of the policy gives the client's token to another identity. Renewals must use the current identity,
@@ -84,7 +86,7 @@ rules: [{identities: ["*"], permissions: [hold], keys: ["*"]}]`, identity, sha25
 	ctx = metadata.AppendToOutgoingContext(ctx, "leasenode-flow-bin", "forged")
 	client := leasepb.NewLeaseServiceClient(n.public)
 	req := &leasepb.RenewSessionRequest{Session: 1, Owner: "o"}
-	stream, err := leasepb.NewCallStreamServiceClient(n.public).Stream(ctx)
+	stream, err := streampb.NewCallStreamServiceClient(n.public).Stream(ctx)
 	require.NoError(t, err)
 
 	for _, identity := range []string{"first", "second"} {
@@ -113,18 +115,18 @@ func TestRenewSessionReservesOnlyLargePages(t *testing.T) {
 	proposed := make(chan struct{}, 2)
 	n := startWith(t, "n1", func(f *fakeNode, node *api.Config) {
 		f.leads = true
-		node.ResponseBudget = 2 * lease.MaxDetachedBytes // one page with its overhead
-		f.propose = func(ctx context.Context, ms []lease.Mutation) ([]lease.Outcome, error) {
+		node.ResponseBudget = 2 * protocol.MaxDetachedBytes // one page with its overhead
+		f.propose = func(ctx context.Context, ms []protocol.Mutation) ([]protocol.Outcome, error) {
 			if ms[0].Session == backloggedSession {
 				proposed <- struct{}{}
 				<-ctx.Done()
 			}
-			return []lease.Outcome{{Session: &lease.SessionResult{}}}, nil
+			return []protocol.Outcome{{Session: &lease.SessionResult{}}}, nil
 		}
 	})
 	client := leasepb.NewLeaseServiceClient(n.public)
 	large := &leasepb.RenewSessionRequest{Session: backloggedSession, Owner: "o"}
-	stream, err := leasepb.NewCallStreamServiceClient(n.public).Stream(testContext(t))
+	stream, err := streampb.NewCallStreamServiceClient(n.public).Stream(testContext(t))
 	require.NoError(t, err)
 
 	// The first renewal reserves the memory, and hangs in propose.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/lease"
@@ -19,10 +20,10 @@ import (
 // Forwarding preserves the wait of a poll and the successor of a release.
 func TestWaitsAreForwarded(t *testing.T) {
 	leader, follower := startPair(t)
-	var polls []lease.Poll
+	var polls []protocol.Poll
 	var to []string
 	leader.locked(func() {
-		leader.wait = func(_ context.Context, p lease.Poll) (lease.Result, error) {
+		leader.wait = func(_ context.Context, p protocol.Poll) (lease.Result, error) {
 			polls = append(polls, p)
 			return lease.Result{}, &lease.HeldError{
 				Record:        lease.Record{Key: "k", Owner: "first", Epoch: 3},
@@ -30,7 +31,7 @@ func TestWaitsAreForwarded(t *testing.T) {
 				QueuePosition: 7,
 			}
 		}
-		leader.releaseTo = func(_ context.Context, m lease.Mutation, owner string) (lease.Result, error) {
+		leader.releaseTo = func(_ context.Context, m protocol.Mutation, owner string) (lease.Result, error) {
 			to = append(to, owner)
 			return lease.Result{Record: lease.Record{Key: m.Key, Owner: m.Owner, Epoch: m.Epoch}, Changed: true}, nil
 		}
@@ -66,7 +67,7 @@ func TestWaitsAreForwarded(t *testing.T) {
 
 	rejection := lease.NotWaitingError{Key: "k", Owner: "next"}
 	leader.locked(func() {
-		leader.releaseTo = func(context.Context, lease.Mutation, string) (lease.Result, error) {
+		leader.releaseTo = func(context.Context, protocol.Mutation, string) (lease.Result, error) {
 			return lease.Result{}, &rejection
 		}
 	})
@@ -102,7 +103,7 @@ func (c revokingConn) Invoke(
 func TestRevocationKeepsAForwardedOutcomeUnknown(t *testing.T) {
 	leader := startLeader(t)
 	leader.locked(func() {
-		leader.wait = func(context.Context, lease.Poll) (lease.Result, error) {
+		leader.wait = func(context.Context, protocol.Poll) (lease.Result, error) {
 			return lease.Result{}, lease.ErrOutcomeUnknown
 		}
 	})

@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/internal/watch"
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/testsize"
@@ -181,7 +182,7 @@ func TestWatchMessageCountsUntilReadOrClosed(t *testing.T) {
 	for name, release := range map[string]func(stream watchStream, cancel func(), conn *grpc.ClientConn){
 		"by reading": func(stream watchStream, _ func(), _ *grpc.ClientConn) {
 			_, err := drain(stream)
-			if _, ok := errors.AsType[*lease.WatchTooSlowError](err); !ok {
+			if _, ok := errors.AsType[*protocol.WatchTooSlowError](err); !ok {
 				t.Errorf("Recv = %v, want WatchTooSlowError", err)
 			}
 		},

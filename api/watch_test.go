@@ -20,6 +20,7 @@ import (
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/api/internal/watch"
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/internal/test/bubble"
@@ -296,7 +297,7 @@ func TestWatchCancelsSlowClient(t *testing.T) {
 			// Each watch ends with an error whose Last is the last position that the client has received.
 			for _, stream := range streams {
 				last, err := drain(stream)
-				var slow *lease.WatchTooSlowError
+				var slow *protocol.WatchTooSlowError
 				require.ErrorAs(t, err, &slow)
 				require.Equal(t, "c-1", slow.Last.ClusterID)
 				// A message that timed out may still have been delivered, so the positions can differ in that case.
@@ -514,7 +515,7 @@ func TestWatchListingEndsLeaseThatIsDetachedMeanwhile(t *testing.T) {
 	attached.After.Session = 1
 	attached.InSession = true
 	withoutSession := grantChange("a", nil).After
-	detached := eventlog.RecordChange{Op: lease.OpDetach, Before: attached.After, After: withoutSession}
+	detached := eventlog.RecordChange{Op: protocol.OpDetach, Before: attached.After, After: withoutSession}
 	n.applyEntry(attached, grantChange("b", nil))
 	n.locked(func() {
 		n.afterList = func() {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/setting"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -27,7 +28,7 @@ const MinIdle = setting.MinIdle
 
 // evict takes a lease from its owner, who can no longer renew it. The lease runs until it expires, unless
 // the mode ends it immediately.
-func (s step) evict() (lease.Outcome, error) {
+func (s step) evict() (protocol.Outcome, error) {
 	now, immediately := s.batch.meta.now, s.mutation.Mode == lease.EvictNow
 	switch {
 	case s.before == nil || s.record.Epoch != s.mutation.Epoch:
@@ -47,27 +48,27 @@ func (s step) evict() (lease.Outcome, error) {
 //
 // A permanent record has information that must not be lost, such as a "forgotten floor": the epoch up to which an owner
 // has declared the key's data erased. Retiring it takes the mode RetireWithFloor.
-func (s step) retire() (lease.Outcome, error) {
+func (s step) retire() (protocol.Outcome, error) {
 	m, now := &s.batch.meta, s.batch.meta.now
 	if s.before == nil {
 		return s.unchanged(0), nil
 	}
 
-	reject := func(format string, args ...any) (lease.Outcome, error) {
-		return lease.Outcome{Err: &lease.InUseError{Key: s.record.Key, Problem: fmt.Sprintf(format, args...)}}, nil
+	reject := func(format string, args ...any) (protocol.Outcome, error) {
+		return protocol.Outcome{Err: &lease.InUseError{Key: s.record.Key, Problem: fmt.Sprintf(format, args...)}}, nil
 	}
 	_, restoring := m.restoring()
 	switch {
 	case !s.record.ExpiredAt(now):
-		return lease.Outcome{Err: &lease.HeldError{Record: s.record, Remaining: s.record.RemainingAt(now)}}, nil
+		return protocol.Outcome{Err: &lease.HeldError{Record: s.record, Remaining: s.record.RemainingAt(now)}}, nil
 	case restoring:
 		return reject("the cluster is being restored from a backup; retry when it grants leases again")
-	case s.mutation.Mode == lease.RetireIdle && now.Sub(s.record.LeaseUntil) < MinIdle:
+	case s.mutation.Mode == protocol.RetireIdle && now.Sub(s.record.LeaseUntil) < MinIdle:
 		return reject("it has been idle for less than %v", MinIdle)
 	case s.mutation.Mode != lease.RetireWithFloor && s.record.Permanent():
 		return reject("%s", whyPermanent(s.record))
 	case s.record.Epoch > MaxBase:
-		return lease.Outcome{Err: &lease.ExhaustedError{
+		return protocol.Outcome{Err: &lease.ExhaustedError{
 			Resource: "epochs of retired keys",
 			Limit:    MaxBase,
 			Key:      s.record.Key,
@@ -78,9 +79,9 @@ func (s step) retire() (lease.Outcome, error) {
 	o := s.batch.operation(lease.OpRetire, s.ordinal, s.record)
 	o.by = s.mutation.By
 	if err := s.batch.write(s.before, change{op: o.op, position: o.position, retired: &o}); err != nil {
-		return lease.Outcome{}, err
+		return protocol.Outcome{}, err
 	}
-	return lease.Outcome{Result: lease.Result{Record: s.record, Now: now, Changed: true}}, nil
+	return protocol.Outcome{Result: lease.Result{Record: s.record, Now: now, Changed: true}}, nil
 }
 
 func whyPermanent(r lease.Record) string {

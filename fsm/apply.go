@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -19,19 +20,19 @@ import (
 // result is for corrupt state or a bug, and stops the node.
 type step struct {
 	batch    *batchState
-	mutation lease.Mutation
+	mutation protocol.Mutation
 	ordinal  uint32       // the mutation's position in the log entry
 	before   *stored      // the stored record, or nil if the key has none
 	record   lease.Record // copy of before.record, or only the key
 }
 
 // acquire grants the key with the next epoch, if it is free and no limit forbids that.
-func (s step) acquire() (lease.Outcome, error) {
+func (s step) acquire() (protocol.Outcome, error) {
 	if outcome, isRetry := s.outcomeOfRetry(); isRetry {
 		return outcome, nil
 	}
 	if err := s.checkAcquire(); err != nil {
-		return lease.Outcome{Err: err}, nil
+		return protocol.Outcome{Err: err}, nil
 	}
 
 	m, now := s.mutation, s.batch.meta.now
@@ -50,10 +51,10 @@ func (s step) acquire() (lease.Outcome, error) {
 
 // outcomeOfRetry recognizes an acquire that was granted before. Its outcome is that grant, or LEASE_LOST if the
 // lease has ended. A retry never creates a second grant.
-func (s step) outcomeOfRetry() (outcome lease.Outcome, isRetry bool) {
+func (s step) outcomeOfRetry() (outcome protocol.Outcome, isRetry bool) {
 	m, now := s.mutation, s.batch.meta.now
 	if m.RequestID == "" || s.before == nil {
-		return lease.Outcome{}, false
+		return protocol.Outcome{}, false
 	}
 	isLatestGrant := s.before.requestID == m.RequestID && s.record.Owner == m.Owner
 	switch {
@@ -62,7 +63,7 @@ func (s step) outcomeOfRetry() (outcome lease.Outcome, isRetry bool) {
 	case s.before.isKnownRequest(m.Owner, m.RequestID): // its grant has ended, or was evicted
 		return s.lost(), true
 	default:
-		return lease.Outcome{}, false
+		return protocol.Outcome{}, false
 	}
 }
 
@@ -90,7 +91,7 @@ func (s step) checkAcquire() error {
 
 // renew extends the caller's lease, and attaches it to a session if the mutation names one. It never
 // shortens a lease.
-func (s step) renew() (lease.Outcome, error) {
+func (s step) renew() (protocol.Outcome, error) {
 	if !s.namesLatestGrant() || !s.active() || s.record.Evicted {
 		return s.lost(), nil
 	}
@@ -103,18 +104,18 @@ func (s step) renew() (lease.Outcome, error) {
 	longer := end > s.record.LeaseUntil
 	s.record.LeaseUntil = max(s.record.LeaseUntil, end)
 	if err := s.attach(); err != nil {
-		return lease.Outcome{}, err
+		return protocol.Outcome{}, err
 	}
 
 	o := s.operation()
 	if err := s.store(o, s.before.withRenewal(s.record, o.moment, s.batch.meta.settings)); err != nil {
-		return lease.Outcome{}, err
+		return protocol.Outcome{}, err
 	}
 
 	attached := s.record.Session != s.before.session()
 	result := lease.Result{Record: s.record, Now: s.batch.meta.now, Remaining: ttl, Changed: longer || attached}
 	result.Record.Attributes = nil // the response to a renewal omits them
-	return lease.Outcome{Result: result}, nil
+	return protocol.Outcome{Result: result}, nil
 }
 
 // allowsTTL reports whether the lease may be renewed for ttl.
@@ -126,7 +127,7 @@ func (s step) allowsTTL(ttl time.Duration) bool {
 }
 
 // release ends the caller's lease, immediately or after the delay in Keep.
-func (s step) release() (lease.Outcome, error) {
+func (s step) release() (protocol.Outcome, error) {
 	if !s.namesLatestGrant() {
 		return s.lost(), nil
 	}
@@ -142,7 +143,7 @@ func (s step) release() (lease.Outcome, error) {
 
 // forget sets ForgottenAtEpoch to the caller's epoch. That tells later owners that the application's data from that
 // epoch and all earlier ones is erased.
-func (s step) forget() (lease.Outcome, error) {
+func (s step) forget() (protocol.Outcome, error) {
 	now := s.batch.meta.now
 	if !s.namesLatestGrant() || !s.active() {
 		return s.lost(), nil
@@ -166,12 +167,12 @@ func (s step) active() bool { return !s.released() && !s.record.ExpiredAt(s.batc
 func (s step) released() bool { return s.before.underwent(lease.OpRelease) }
 
 // lost returns the rejection for a caller that does not hold the lease that it names.
-func (s step) lost() lease.Outcome {
-	return lease.Outcome{Err: &lease.LostError{Record: s.record, Remaining: s.record.RemainingAt(s.batch.meta.now)}}
+func (s step) lost() protocol.Outcome {
+	return protocol.Outcome{Err: &lease.LostError{Record: s.record, Remaining: s.record.RemainingAt(s.batch.meta.now)}}
 }
 
-func (b *batchState) ttlTooLong(ttl time.Duration) lease.Outcome {
-	return lease.Outcome{Err: &lease.InvalidError{
+func (b *batchState) ttlTooLong(ttl time.Duration) protocol.Outcome {
+	return protocol.Outcome{Err: &lease.InvalidError{
 		Field:   "ttl_ms",
 		Problem: fmt.Sprintf("is %d", ttl.Milliseconds()),
 		Limit:   fmt.Sprintf("at most %d in this cluster (leasenode settings)", b.meta.settings.MaxTTL),
@@ -179,23 +180,23 @@ func (b *batchState) ttlTooLong(ttl time.Duration) lease.Outcome {
 }
 
 // unchanged returns the outcome of a mutation that is a no-op.
-func (s step) unchanged(remaining time.Duration) lease.Outcome {
-	return lease.Outcome{Result: lease.Result{Record: s.record, Now: s.batch.meta.now, Remaining: remaining}}
+func (s step) unchanged(remaining time.Duration) protocol.Outcome {
+	return protocol.Outcome{Result: lease.Result{Record: s.record, Now: s.batch.meta.now, Remaining: remaining}}
 }
 
 // changed stores the result of any operation but a renewal, and returns the outcome. Such an operation detaches the
 // lease from its session, which then stops extending it.
-func (s step) changed(remaining time.Duration) (lease.Outcome, error) {
+func (s step) changed(remaining time.Duration) (protocol.Outcome, error) {
 	o := s.operation()
 	if err := s.detach(); err != nil {
-		return lease.Outcome{}, err
+		return protocol.Outcome{}, err
 	}
 	after := s.before.withOperation(s.record, o, s.batch.meta.settings)
 	if err := s.store(o, after); err != nil {
-		return lease.Outcome{}, err
+		return protocol.Outcome{}, err
 	}
 	result := lease.Result{Record: after.record, Now: s.batch.meta.now, Remaining: remaining, Changed: true}
-	return lease.Outcome{Result: result}, nil
+	return protocol.Outcome{Result: result}, nil
 }
 
 // operation returns the mutation as the key's history records it.

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -30,8 +31,8 @@ func newBatchState(prior priorState, m meta, e entry) *batchState {
 }
 
 // mutateAll applies mutations in order, and returns the outcome of each.
-func (b *batchState) mutateAll(mutations []lease.Mutation) (outcomes []lease.Outcome, err error) {
-	outcomes = make([]lease.Outcome, len(mutations))
+func (b *batchState) mutateAll(mutations []protocol.Mutation) (outcomes []protocol.Outcome, err error) {
+	outcomes = make([]protocol.Outcome, len(mutations))
 	for i, mutation := range mutations {
 		outcomes[i], err = b.mutate(mutation, uint32(i))
 		if err != nil {
@@ -42,20 +43,20 @@ func (b *batchState) mutateAll(mutations []lease.Mutation) (outcomes []lease.Out
 }
 
 // mutate applies m. A rejection is an outcome; an error must stop the node.
-func (b *batchState) mutate(m lease.Mutation, ordinal uint32) (lease.Outcome, error) {
+func (b *batchState) mutate(m protocol.Mutation, ordinal uint32) (protocol.Outcome, error) {
 	if err := m.Validate(); err != nil {
-		return lease.Outcome{Err: err}, nil
+		return protocol.Outcome{Err: err}, nil
 	}
 	switch m.Op {
-	case lease.OpOpenSession:
+	case protocol.OpOpenSession:
 		return b.openSession(m)
-	case lease.OpRenewSession:
+	case protocol.OpRenewSession:
 		return b.renewSession(m)
 	}
 
 	current, err := b.record(m.Key)
 	if err != nil {
-		return lease.Outcome{}, err
+		return protocol.Outcome{}, err
 	}
 
 	s := step{batch: b, mutation: m, ordinal: ordinal, before: current, record: lease.Record{Key: m.Key}}
@@ -74,7 +75,7 @@ func (b *batchState) mutate(m lease.Mutation, ordinal uint32) (lease.Outcome, er
 		return s.renew()
 	case lease.OpRelease:
 		return s.release()
-	case lease.OpDetach:
+	case protocol.OpDetach:
 		return s.applyDetach()
 	default:
 		return s.forget()

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -25,7 +26,7 @@ func benchKey(i int) string { return "orgs/organization-1/tenants/t-" + strconv.
 // scatteredKey returns the ith of n keys, in an order that jumps across the B-tree.
 func scatteredKey(i, n int) string { return benchKey(i * scatterStride % n) }
 
-func benchRenewal(i int) lease.Mutation { return renew(benchKey(i), benchOwner, 7, 10*time.Second) }
+func benchRenewal(i int) protocol.Mutation { return renew(benchKey(i), benchOwner, 7, 10*time.Second) }
 
 func perMutation(b *testing.B, size int) {
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N*size), "ns/mutation")
@@ -42,7 +43,7 @@ func BenchmarkApply(b *testing.B) {
 func benchmarkAcquires(b *testing.B, size int) {
 	const keys = 100_000_007 // so many that none repeats
 	m := openMachine(b, fsm.Settings{MaxKeys: 1 << 40})
-	mutations := make([]lease.Mutation, size)
+	mutations := make([]protocol.Mutation, size)
 	for n := 0; b.Loop(); n++ {
 		for i := range mutations {
 			mutations[i] = acquire(scatteredKey(n*size+i, keys), benchOwner, benchRequestID, 10*time.Second)
@@ -57,13 +58,13 @@ func benchmarkRenews(b *testing.B, size int) {
 	const keys = 100 * perEntry
 	m := openMachine(b, fsm.Settings{})
 	for i := range keys / perEntry {
-		m.do(mutationsFor(perEntry, func(j int) lease.Mutation {
+		m.do(mutationsFor(perEntry, func(j int) protocol.Mutation {
 			return acquire(benchKey(i*perEntry+j), benchOwner, benchRequestID, 24*time.Hour)
 		})...)
 	}
 	for n := 0; b.Loop(); n++ {
 		m.since += time.Microsecond
-		m.do(mutationsFor(size, func(i int) lease.Mutation {
+		m.do(mutationsFor(size, func(i int) protocol.Mutation {
 			return renew(scatteredKey(n*size+i, keys), benchOwner, 1, 24*time.Hour)
 		})...)
 	}
@@ -82,19 +83,19 @@ func BenchmarkLoadSessions(b *testing.B) {
 		b.Run(name, func(b *testing.B) {
 			key := func(holder, i int) string { return fmt.Sprintf("tenant/%08x", uint32(i*holders+holder)*stride) }
 			m := openMachine(b, fsm.Settings{})
-			m.do(mutationsFor(holders, func(int) lease.Mutation { return openSession(benchOwner, time.Hour) })...)
+			m.do(mutationsFor(holders, func(int) protocol.Mutation { return openSession(benchOwner, time.Hour) })...)
 			perHolder := b.N / holders
 			for first := 0; first < perHolder; first += perRound {
 				n := min(perRound, perHolder-first)
 				for i := range n {
 					m.since += time.Millisecond
-					m.do(mutationsFor(holders, func(h int) lease.Mutation {
+					m.do(mutationsFor(holders, func(h int) protocol.Mutation {
 						return acquire(key(h, first+i), benchOwner, benchRequestID, time.Hour)
 					})...)
 				}
 				for h := range holders {
 					session := lease.SessionID(h + 1) // a renewal in a session attaches the lease
-					m.do(mutationsFor(n, func(i int) lease.Mutation {
+					m.do(mutationsFor(n, func(i int) protocol.Mutation {
 						return inSession(session, renew(key(h, first+i), benchOwner, 1, time.Hour))
 					})...)
 				}
@@ -130,8 +131,8 @@ func BenchmarkSession(b *testing.B) {
 }
 
 // mutationsFor returns the mutations for the numbers 0 to n-1.
-func mutationsFor(n int, mutationAt func(i int) lease.Mutation) []lease.Mutation {
-	mutations := make([]lease.Mutation, n)
+func mutationsFor(n int, mutationAt func(i int) protocol.Mutation) []protocol.Mutation {
+	mutations := make([]protocol.Mutation, n)
 	for i := range mutations {
 		mutations[i] = mutationAt(i)
 	}

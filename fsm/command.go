@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/setting"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -39,7 +40,7 @@ const MinEntryVersion = setting.MinEntryVersion
 func OperationVersion(op lease.Op) uint64 {
 	switch op {
 	case lease.OpAcquire, lease.OpRenew, lease.OpRelease, lease.OpForget, lease.OpEvict, lease.OpRetire,
-		lease.OpOpenSession, lease.OpRenewSession, lease.OpDetach:
+		protocol.OpOpenSession, protocol.OpRenewSession, protocol.OpDetach:
 		return MinEntryVersion
 	default:
 		return math.MaxUint64
@@ -206,7 +207,7 @@ func appendStamp(b []byte, s Stamp) []byte {
 //
 // op and mode are one byte each, and ttl is a zigzag varint of nanoseconds. The strings (key, owner, identity,
 // request-id, name, value, prefix and by) are preceded by their length. All other fields are uvarints.
-func EncodeMutation(m lease.Mutation) []byte {
+func EncodeMutation(m protocol.Mutation) []byte {
 	const typicalNumberBytes = 32
 	b := make([]byte, 0, typicalNumberBytes+len(m.Key)+len(m.Owner)+len(m.RequestID)+len(m.Identity))
 	if q := m.Quota; q != nil && m.Op == lease.OpAcquire {
@@ -230,7 +231,7 @@ func EncodeMutation(m lease.Mutation) []byte {
 }
 
 // appendOperation appends the fields that follow the op.
-func appendOperation(b []byte, m lease.Mutation) []byte {
+func appendOperation(b []byte, m protocol.Mutation) []byte {
 	switch m.Op {
 	case lease.OpAcquire:
 		b = appendText(b, m.Key)
@@ -256,17 +257,17 @@ func appendOperation(b []byte, m lease.Mutation) []byte {
 		b = appendText(b, m.Key)
 		b = append(b, byte(m.Mode))
 		return appendText(b, m.By)
-	case lease.OpOpenSession:
+	case protocol.OpOpenSession:
 		b = appendText(b, m.Owner)
 		b = appendText(b, m.Identity)
 		b = binary.AppendVarint(b, int64(m.TTL))
 		return binary.AppendUvarint(b, m.SessionQuota)
-	case lease.OpRenewSession:
+	case protocol.OpRenewSession:
 		b = appendText(b, m.Owner)
 		b = appendText(b, m.Identity)
 		b = binary.AppendUvarint(b, uint64(m.Session))
 		return binary.AppendUvarint(b, m.Acknowledged)
-	case lease.OpDetach:
+	case protocol.OpDetach:
 		b = appendText(b, m.Owner)
 		b = appendText(b, m.Identity)
 		b = binary.AppendUvarint(b, uint64(m.Session))

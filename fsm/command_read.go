@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/setting"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -22,7 +23,7 @@ type entry struct {
 	kind      byte
 	opening   Opening // for kindOpening
 	stamp     Stamp   // for kindBatch and kindRestore
-	mutations []lease.Mutation
+	mutations []protocol.Mutation
 	restore   RestoreStep
 	settings  map[string]uint64 // for kindSettings: the new values, by name
 }
@@ -48,7 +49,7 @@ func (f *FSM) PrepareEntry(entry []byte) error {
 //
 // The result shares no memory with data. To save an allocation, its mutations reuse the array of scratch, which may be
 // nil.
-func decodeEntry(data []byte, maxVersion uint64, scratch []lease.Mutation) (entry, error) {
+func decodeEntry(data []byte, maxVersion uint64, scratch []protocol.Mutation) (entry, error) {
 	r := &entryReader{reader: reader{in: string(data)}, maxVersion: maxVersion}
 	e := r.entry(scratch)
 	if failure := r.end(); failure != nil {
@@ -90,7 +91,7 @@ func (r *entryReader) errorFor(failure *decodeError) error {
 }
 
 // entry reads a version, a kind, and the fields of that kind.
-func (r *entryReader) entry(scratch []lease.Mutation) entry {
+func (r *entryReader) entry(scratch []protocol.Mutation) entry {
 	r.version = uint64(r.byte())
 	if r.version < MinEntryVersion || r.version > r.maxVersion {
 		r.failUnknown("version", r.version)
@@ -165,7 +166,7 @@ func (r *reader) stamp() Stamp {
 }
 
 // mutations reads the mutations of a batch, reusing the array of scratch.
-func (r *entryReader) mutations(scratch []lease.Mutation) []lease.Mutation {
+func (r *entryReader) mutations(scratch []protocol.Mutation) []protocol.Mutation {
 	n := r.count(minMutationBytes, "mutation count")
 	if r.left() > MaxEntryBytes {
 		r.fail(fmt.Sprintf("%d bytes of mutations exceed the limit of %d", r.left(), MaxEntryBytes))
@@ -191,7 +192,7 @@ func (r *entryReader) mutations(scratch []lease.Mutation) []lease.Mutation {
 //	sessionMarker  session identity             op   a renewal that attaches its lease to a session
 //	quotaMarker    prefix keys attribute-bytes  op   an acquire that is subject to a quota
 //	keepMarker     delay                        op   a delayed release
-func (r *reader) mutationHeader(m *lease.Mutation) {
+func (r *reader) mutationHeader(m *protocol.Mutation) {
 	tag := r.byte()
 	switch tag {
 	case sessionMarker:
@@ -202,7 +203,7 @@ func (r *reader) mutationHeader(m *lease.Mutation) {
 			r.fail("session of 0, or on an operation other than renew")
 		}
 	case quotaMarker:
-		m.Quota = &lease.PrefixQuota{Prefix: r.text(), Keys: r.uvarint(), AttributeBytes: r.uvarint()}
+		m.Quota = &protocol.PrefixQuota{Prefix: r.text(), Keys: r.uvarint(), AttributeBytes: r.uvarint()}
 		m.Op = lease.Op(r.byte())
 		if m.Op != lease.OpAcquire {
 			r.fail("quota on an operation other than acquire")
@@ -219,7 +220,7 @@ func (r *reader) mutationHeader(m *lease.Mutation) {
 }
 
 // mutationFields reads the fields that follow the operation m.Op.
-func (r *reader) mutationFields(m *lease.Mutation) {
+func (r *reader) mutationFields(m *protocol.Mutation) {
 	switch m.Op {
 	case lease.OpAcquire:
 		m.Key = r.text()
@@ -245,17 +246,17 @@ func (r *reader) mutationFields(m *lease.Mutation) {
 		m.Key = r.text()
 		m.Mode = lease.Mode(r.byte())
 		m.By = r.text()
-	case lease.OpOpenSession:
+	case protocol.OpOpenSession:
 		m.Owner = r.text()
 		m.Identity = r.text()
 		m.TTL = time.Duration(r.varint())
 		m.SessionQuota = r.uvarint()
-	case lease.OpRenewSession:
+	case protocol.OpRenewSession:
 		m.Owner = r.text()
 		m.Identity = r.text()
 		m.Session = lease.SessionID(r.uvarint())
 		m.Acknowledged = r.uvarint()
-	case lease.OpDetach:
+	case protocol.OpDetach:
 		m.Owner = r.text()
 		m.Identity = r.text()
 		m.Session = lease.SessionID(r.uvarint())

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -41,25 +42,25 @@ func entries() map[string][]byte {
 		"entry-sessions":        batch(testStamp, sessionMutations()...),
 		"entry-tick":            batch(testStamp),
 		"entry-acquire":         batch(testStamp, full),
-		"entry-quota":           batch(testStamp, acquireWithin("a/k", lease.PrefixQuota{Prefix: "a/", Keys: 300, AttributeBytes: 5})),
+		"entry-quota":           batch(testStamp, acquireWithin("a/k", protocol.PrefixQuota{Prefix: "a/", Keys: 300, AttributeBytes: 5})),
 		"entry-renew":           batch(testStamp, renew("k", "x", 300, time.Minute)),
 		"entry-release":         batch(testStamp, release("k", "x", math.MaxUint64)),
 		"entry-forget":          batch(testStamp, forget("k", "x", 1)),
 		"entry-batch":           batch(testStamp, acquire("k", "x", "", lease.MinTTL), release("k", "x", 1), acquire("k", "x", "r", -1)),
 		"entry-evict":           batch(testStamp, evict("k", 300, lease.EvictNow, "ops")),
-		"entry-retire":          batch(testStamp, retire("k", lease.RetireIdle, "")),
+		"entry-retire":          batch(testStamp, retire("k", protocol.RetireIdle, "")),
 		"entry-restore-begin":   fsm.EncodeRestore(testStamp, fsm.EncodeRestoreStep(restoreSteps()[0])),
 		"entry-restore-records": fsm.EncodeRestore(testStamp, fsm.EncodeRestoreStep(restoreSteps()[1])),
 		"entry-restore-finish":  fsm.EncodeRestore(testStamp, fsm.EncodeRestoreStep(restoreSteps()[2])),
 	}
 }
 
-func sessionMutations() []lease.Mutation {
-	return []lease.Mutation{
-		{Op: lease.OpOpenSession, Owner: "x", Identity: "app", TTL: time.Second, SessionQuota: 5},
-		{Op: lease.OpRenewSession, Owner: "x", Identity: "app", Session: 300, Acknowledged: 2},
+func sessionMutations() []protocol.Mutation {
+	return []protocol.Mutation{
+		{Op: protocol.OpOpenSession, Owner: "x", Identity: "app", TTL: time.Second, SessionQuota: 5},
+		{Op: protocol.OpRenewSession, Owner: "x", Identity: "app", Session: 300, Acknowledged: 2},
 		{Op: lease.OpRenew, Key: "k", Owner: "x", Epoch: 1, Identity: "app", Session: 300, TTL: time.Second},
-		{Op: lease.OpDetach, Key: "k", Owner: "x", Identity: "app", Session: 300},
+		{Op: protocol.OpDetach, Key: "k", Owner: "x", Identity: "app", Session: 300},
 	}
 }
 
@@ -92,7 +93,7 @@ func TestEntryRoundTrip(t *testing.T) {
 	full.Attributes = map[string]string{"b": "1", "a": "2"}
 	delayed := release("k", "x", 1)
 	delayed.Keep = lease.MaxTTL
-	mutations := []lease.Mutation{
+	mutations := []protocol.Mutation{
 		full,
 		delayed,
 		renew("", "", 0, math.MinInt64),
@@ -103,7 +104,7 @@ func TestEntryRoundTrip(t *testing.T) {
 	if err != nil || stamp != testStamp || !reflect.DeepEqual(got, mutations) {
 		t.Errorf("DecodeBatch() = %v, %v, %v; want %v, %v", stamp, got, err, testStamp, mutations)
 	}
-	mutations = []lease.Mutation{
+	mutations = []protocol.Mutation{
 		evict("k", 7, lease.EvictNow, "ops"),
 		retire("k", lease.RetireWithFloor, "é"),
 		evict("", 0, 99, ""),
@@ -214,7 +215,7 @@ func TestCorruptEntriesAreRejected(t *testing.T) {
 
 func TestEncodePanicsOnInvalidEntry(t *testing.T) {
 	for name, encode := range map[string]func(){
-		"operation": func() { fsm.EncodeMutation(lease.Mutation{Op: 99}) },
+		"operation": func() { fsm.EncodeMutation(protocol.Mutation{Op: 99}) },
 		"reading":   func() { batch(fsm.Stamp{Reading: -1}) },
 		"length":    func() { fsm.EncodeBatch(testStamp, [][]byte{make([]byte, fsm.MaxEntryBytes+1)}) },
 		"settings":  func() { fsm.EncodeOpening(fsm.Opening{Settings: fsm.Settings{HistoryGrants: 1 << 20}}) },

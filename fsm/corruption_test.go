@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -39,7 +40,7 @@ func flipMachine(t *testing.T) *machine {
 	m := newMachineWith(t, fsm.Config{Limits: limits})
 	m.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime, Settings: fsm.Settings{HistoryOperations: 60}}))
 	for i := 0; i < flipKeys; i += 4 {
-		m.do(mutationsFor(4, func(j int) lease.Mutation { return acquire(flipKey(i+j), "x", "", time.Hour) })...)
+		m.do(mutationsFor(4, func(j int) protocol.Mutation { return acquire(flipKey(i+j), "x", "", time.Hour) })...)
 		m.do(renew(flipKey(i), "x", 1, time.Hour), release(flipKey(i+1), "x", 1), release(flipKey(i+2), "x", 1))
 	}
 	return m
@@ -56,7 +57,7 @@ type flipCall struct {
 func flipCalls(r *rand.Rand) (calls []flipCall) {
 	key := func() string { return flipKey(r.IntN(flipKeys + 20)) } // some of these keys do not exist
 	// apply returns a call that applies a log entry with six mutations.
-	apply := func(mutationAt func(int) lease.Mutation) flipCall {
+	apply := func(mutationAt func(int) protocol.Mutation) flipCall {
 		mutations := mutationsFor(6, mutationAt)
 		return flipCall{"apply", func(m *machine) (any, error) {
 			response := m.log(batch(m.stamp(), mutations...))
@@ -73,12 +74,12 @@ func flipCalls(r *rand.Rand) (calls []flipCall) {
 		listAfter := key()
 		queried := key()
 		calls = append(calls,
-			apply(func(int) lease.Mutation { return acquire(key(), "y", "", time.Hour) }),
-			apply(func(int) lease.Mutation { return renew(key(), "x", 1, time.Hour) }),
-			apply(func(int) lease.Mutation { return retire(key(), lease.RetireFree, "admin") }),
-			apply(func(i int) lease.Mutation { // a quota makes the machine count the keys of a prefix, such as "t1/"
+			apply(func(int) protocol.Mutation { return acquire(key(), "y", "", time.Hour) }),
+			apply(func(int) protocol.Mutation { return renew(key(), "x", 1, time.Hour) }),
+			apply(func(int) protocol.Mutation { return retire(key(), lease.RetireFree, "admin") }),
+			apply(func(i int) protocol.Mutation { // a quota makes the machine count the keys of a prefix, such as "t1/"
 				m := acquire(fmt.Sprint(stem, i), "y", "", time.Hour)
-				m.Quota = &lease.PrefixQuota{Prefix: stem[:3], Keys: flipKeys/3 + 2}
+				m.Quota = &protocol.PrefixQuota{Prefix: stem[:3], Keys: flipKeys/3 + 2}
 				return m
 			}),
 			flipCall{"list", func(m *machine) (any, error) { return m.List(query.List{After: listAfter, Limit: 40}) }},

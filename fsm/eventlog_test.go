@@ -17,6 +17,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/internal/test/polltest"
@@ -38,7 +39,7 @@ type eventModel struct {
 }
 
 // apply applies a log entry, given the outcomes of its mutations.
-func (m *eventModel) apply(index uint64, stamp fsm.Stamp, ops []lease.Mutation, outcomes []lease.Outcome) {
+func (m *eventModel) apply(index uint64, stamp fsm.Stamp, ops []protocol.Mutation, outcomes []protocol.Outcome) {
 	m.now = max(m.now, stamp.Reading)
 	m.expire(index, stamp)
 	for i, o := range outcomes {
@@ -56,9 +57,9 @@ func (m *eventModel) apply(index uint64, stamp fsm.Stamp, ops []lease.Mutation, 
 			continue
 		}
 		r := o.Result.Record
-		if ops[i].Op != lease.OpDetach { // a lease leaves its session without an event
+		if ops[i].Op != protocol.OpDetach { // a lease leaves its session without an event
 			m.events = append(m.events, lease.Event{
-				Kind:   lease.EventKindOf(ops[i].Op),
+				Kind:   protocol.EventKindOf(ops[i].Op),
 				Record: r,
 				By:     ops[i].By,
 				Index:  index,
@@ -257,14 +258,14 @@ func TestEventsMatchModel(t *testing.T) {
 }
 
 // applyToModel passes an entry and the FSM's response to the model. Entries that are not in batches have no events.
-func applyToModel(t *rapid.T, model *eventModel, response any, log *raft.Log, batches map[uint64][]lease.Mutation) {
+func applyToModel(t *rapid.T, model *eventModel, response any, log *raft.Log, batches map[uint64][]protocol.Mutation) {
 	mutations, ok := batches[log.Index]
 	if !ok {
 		return
 	}
 	stamp, _, err := fsm.DecodeBatch(log.Data)
 	require.NoError(t, err)
-	model.apply(log.Index, stamp, mutations, response.([]lease.Outcome))
+	model.apply(log.Index, stamp, mutations, response.([]protocol.Outcome))
 }
 
 // await waits until the event log has reached index.
@@ -282,7 +283,7 @@ func TestEventLogMassExpiry(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	key := func(i int) string { return fmt.Sprintf("tenants/%06d", i) }
 	for i := range leases / perEntry {
-		m.do(mutationsFor(perEntry, func(j int) lease.Mutation {
+		m.do(mutationsFor(perEntry, func(j int) protocol.Mutation {
 			return acquire(key(i*perEntry+j), "x", "", time.Minute)
 		})...)
 	}
@@ -379,7 +380,7 @@ func TestWatcherFailsAfterRestoreOrOverflow(t *testing.T) {
 	for name, lose := range map[string]func(m *machine) error{
 		"restore": func(m *machine) error { return m.restore(m.snapshot()) },
 		"overflow": func(m *machine) error {
-			m.do(mutationsFor(200, func(i int) lease.Mutation {
+			m.do(mutationsFor(200, func(i int) protocol.Mutation {
 				return acquire(fmt.Sprint("filler/", i), "o", "", time.Hour)
 			})...)
 			return nil

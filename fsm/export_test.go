@@ -7,6 +7,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -45,7 +46,7 @@ func DecodeOpening(data []byte) (Opening, error) {
 }
 
 // DecodeBatch returns the batch in an entry.
-func DecodeBatch(data []byte) (Stamp, []lease.Mutation, error) {
+func DecodeBatch(data []byte) (Stamp, []protocol.Mutation, error) {
 	e, err := decodeEntry(data, EntryVersion, nil)
 	return e.stamp, e.mutations, err
 }

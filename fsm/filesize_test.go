@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -17,7 +18,7 @@ func fillLarge(m *machine, prefix string) []string {
 	m.t.Helper()
 	var keys []string
 	for i := range 50 {
-		var mutations []lease.Mutation
+		var mutations []protocol.Mutation
 		for j := range 100 {
 			a := acquire(fmt.Sprintf("%s%04d", prefix, 100*i+j), "x", "", time.Second)
 			a.Attributes = map[string]string{"padding": strings.Repeat("p", 4000)}
@@ -34,7 +35,7 @@ func fillLarge(m *machine, prefix string) []string {
 
 func retireAll(m *machine, keys []string) {
 	m.t.Helper()
-	mutations := make([]lease.Mutation, len(keys))
+	mutations := make([]protocol.Mutation, len(keys))
 	for i, key := range keys {
 		mutations[i] = retire(key, lease.RetireFree, "")
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
@@ -73,7 +74,7 @@ type FSM struct {
 
 	// prepareMu guards prepared, the scratch space of PrepareEntry.
 	prepareMu sync.Mutex
-	prepared  []lease.Mutation
+	prepared  []protocol.Mutation
 
 	eventLog *eventlog.Log
 }
@@ -178,7 +179,7 @@ func (f *FSM) Apply(log *raft.Log) any { return f.ApplyBatch([]*raft.Log{log})[0
 // ApplyBatch applies log entries and returns one response for each:
 //
 //   - an opening entry, with which a new leader begins its term: [Opened]
-//   - a batch: one [lease.Outcome] per mutation, in a slice, or a [*TermError]
+//   - a batch: one [protocol.Outcome] per mutation, in a slice, or a [*TermError]
 //   - a settings change: the new [Settings] or a [*lease.InvalidError]
 //   - a restore step: [lease.RestoreProgress], a [*lease.RestoreError] or a [*TermError]
 //   - a non-command entry, or one that the restored snapshot contains (see [FSM.Snapshot]): nil

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -67,9 +68,9 @@ func TestApplyBatchResponses(t *testing.T) {
 	want := []any{
 		nil,
 		fsm.Opened{Term: 3, Now: instant(0)},
-		[]lease.Outcome{},
+		[]protocol.Outcome{},
 		&fsm.TermError{Entry: 2, Log: 3},
-		[]lease.Outcome{{Result: lease.Result{Record: record, Now: instant(0), Remaining: time.Second, Changed: true}}},
+		[]protocol.Outcome{{Result: lease.Result{Record: record, Now: instant(0), Remaining: time.Second, Changed: true}}},
 	}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("ApplyBatch() = %v, want %v", got, want)
@@ -151,7 +152,7 @@ func TestApplyStopsAtInvalidEntry(t *testing.T) {
 			stop := fatalEntries(m)[name]()
 			after := m.entry(batch(m.stamp(), acquire("after", "x", "", time.Second)))
 			got := m.ApplyBatch([]*raft.Log{good, stop, after})
-			if outcomes, ok := got[0].([]lease.Outcome); !ok || outcomes[0].Err != nil {
+			if outcomes, ok := got[0].([]protocol.Outcome); !ok || outcomes[0].Err != nil {
 				t.Errorf("response to the preceding entry = %v, want success", got[0])
 			}
 			checkStopped(t, m, got[1:])

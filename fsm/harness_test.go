@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -79,7 +80,7 @@ func (m *machine) stamp() fsm.Stamp {
 	return fsm.Stamp{Reading: instant(m.since), Term: m.term, Wall: startTime.Add(m.since)}
 }
 
-func batch(stamp fsm.Stamp, mutations ...lease.Mutation) []byte {
+func batch(stamp fsm.Stamp, mutations ...protocol.Mutation) []byte {
 	bodies := make([][]byte, len(mutations))
 	for i, mutation := range mutations {
 		bodies[i] = fsm.EncodeMutation(mutation)
@@ -88,10 +89,10 @@ func batch(stamp fsm.Stamp, mutations ...lease.Mutation) []byte {
 }
 
 // do applies mutations as one batch. Without any, it only advances the cluster clock to m.since.
-func (m *machine) do(mutations ...lease.Mutation) []lease.Outcome {
+func (m *machine) do(mutations ...protocol.Mutation) []protocol.Outcome {
 	m.t.Helper()
 	response := m.log(batch(m.stamp(), mutations...))
-	outcomes, ok := response.([]lease.Outcome)
+	outcomes, ok := response.([]protocol.Outcome)
 	if !ok || len(outcomes) != len(mutations) {
 		m.t.Fatalf("Apply(entry %d) = %v, want one outcome per mutation", m.index, response)
 	}
@@ -99,7 +100,7 @@ func (m *machine) do(mutations ...lease.Mutation) []lease.Outcome {
 }
 
 // mustApply applies one mutation and fails the test if it is rejected.
-func (m *machine) mustApply(mutation lease.Mutation) lease.Result {
+func (m *machine) mustApply(mutation protocol.Mutation) lease.Result {
 	m.t.Helper()
 	outcome := m.do(mutation)[0]
 	if outcome.Err != nil {
@@ -189,28 +190,28 @@ func instant(since time.Duration) lease.Instant {
 	return lease.Instant(startTime.UnixNano()).Add(since)
 }
 
-func acquire(key, owner, requestID string, ttl time.Duration) lease.Mutation {
-	return lease.AcquireRequest{Key: key, Owner: owner, TTL: ttl, RequestID: requestID}.Mutation()
+func acquire(key, owner, requestID string, ttl time.Duration) protocol.Mutation {
+	return protocol.MutationOf(lease.AcquireRequest{Key: key, Owner: owner, TTL: ttl, RequestID: requestID})
 }
 
-func renew(key, owner string, epoch uint64, ttl time.Duration) lease.Mutation {
-	return lease.RenewRequest{Key: key, Owner: owner, Epoch: epoch, TTL: ttl}.Mutation()
+func renew(key, owner string, epoch uint64, ttl time.Duration) protocol.Mutation {
+	return protocol.MutationOf(lease.RenewRequest{Key: key, Owner: owner, Epoch: epoch, TTL: ttl})
 }
 
-func release(key, owner string, epoch uint64) lease.Mutation {
-	return lease.ReleaseRequest{Key: key, Owner: owner, Epoch: epoch}.Mutation()
+func release(key, owner string, epoch uint64) protocol.Mutation {
+	return protocol.MutationOf(lease.ReleaseRequest{Key: key, Owner: owner, Epoch: epoch})
 }
 
-func forget(key, owner string, epoch uint64) lease.Mutation {
-	return lease.ForgetRequest{Key: key, Owner: owner, Epoch: epoch}.Mutation()
+func forget(key, owner string, epoch uint64) protocol.Mutation {
+	return protocol.MutationOf(lease.ForgetRequest{Key: key, Owner: owner, Epoch: epoch})
 }
 
-func evict(key string, epoch uint64, mode lease.Mode, by string) lease.Mutation {
-	return lease.EvictRequest{Key: key, Epoch: epoch, Mode: mode, By: by}.Mutation()
+func evict(key string, epoch uint64, mode lease.Mode, by string) protocol.Mutation {
+	return protocol.MutationOf(lease.EvictRequest{Key: key, Epoch: epoch, Mode: mode, By: by})
 }
 
-func retire(key string, mode lease.Mode, by string) lease.Mutation {
-	return lease.RetireRequest{Keys: []string{key}, Mode: mode, By: by}.Mutations()[0]
+func retire(key string, mode lease.Mode, by string) protocol.Mutation {
+	return protocol.RetireMutations(lease.RetireRequest{Keys: []string{key}, Mode: mode, By: by})[0]
 }
 
 // golden compares got with a file in testdata.

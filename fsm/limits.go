@@ -5,7 +5,7 @@ import (
 	"runtime"
 	"strconv"
 
-	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/internal/protocol"
 )
 
 // Limits are the sizes and counts at which the state machine switches to another code path. All
@@ -30,7 +30,7 @@ type Limits struct {
 	// alone would not limit that work: an operation is skipped if its key's own history has since dropped it, which is
 	// common with many renewals.
 	HistoryExamined int
-	// DetachedKeys limits one page of the list of keys that have left a session. It is at most [lease.MaxDetachedKeys].
+	// DetachedKeys limits one page of the list of keys that have left a session. It is at most [protocol.MaxDetachedKeys].
 	DetachedKeys int
 	// TrimEntries limits how many old log entries are removed from the history of all keys each time a new entry is
 	// applied. Otherwise, lowering [Settings].HistoryOperations would remove the whole excess at once, and stall the
@@ -47,7 +47,7 @@ func DefaultLimits() Limits {
 		ResidentBytes:   16 << 20,
 		LoadBytes:       1 << 20,
 		HistoryExamined: 4096,
-		DetachedKeys:    lease.MaxDetachedKeys,
+		DetachedKeys:    protocol.MaxDetachedKeys,
 		TrimEntries:     1000,
 	}
 }

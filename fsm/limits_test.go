@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -44,7 +45,7 @@ func TestLimitsOfEntryVersionsArePermanent(t *testing.T) {
 					Attributes: map[string]string{},
 				}
 				limit.set(&r, n)
-				return m.do(r.Mutation())[0].Err
+				return m.do(protocol.MutationOf(r))[0].Err
 			}
 			beyond := apply(limit.beyond)
 			inside := apply(limit.inside)

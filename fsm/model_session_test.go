@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -25,7 +26,7 @@ type modelSession struct {
 func (s *modelSession) backlog() []string { return s.detached[s.acknowledged:] }
 
 // usable returns the session that m names, if its caller may use it.
-func (w *model) usable(m lease.Mutation) *modelSession {
+func (w *model) usable(m protocol.Mutation) *modelSession {
 	for _, s := range w.sessions {
 		if s.ID == m.Session && s.Until > w.now && s.Owner == m.Owner && s.Identity == m.Identity {
 			return s
@@ -53,7 +54,7 @@ func (w *model) attached(id lease.SessionID) (keys []string) {
 }
 
 // canOpenSession reports whether m is valid, and both the cluster and m's identity have room for a session.
-func (w *model) canOpenSession(m lease.Mutation) bool {
+func (w *model) canOpenSession(m protocol.Mutation) bool {
 	own := slices.DeleteFunc(w.live(), func(s lease.Session) bool { return s.Identity != m.Identity })
 	withinLimit := len(w.live()) < int(modelSettings.MaxSessions)
 	withinQuota := m.SessionQuota == 0 || len(own) < int(m.SessionQuota)
@@ -61,9 +62,9 @@ func (w *model) canOpenSession(m lease.Mutation) bool {
 }
 
 // decideSession opens or renews a session. It returns nil for a rejection.
-func (w *model) decideSession(m lease.Mutation) *lease.SessionResult {
+func (w *model) decideSession(m protocol.Mutation) *lease.SessionResult {
 	s := w.usable(m)
-	if m.Op == lease.OpOpenSession && w.canOpenSession(m) {
+	if m.Op == protocol.OpOpenSession && w.canOpenSession(m) {
 		// Like the epochs of new keys, session IDs start above w.base, so that a restored cluster repeats neither.
 		w.lastSession = max(w.lastSession, lease.SessionID(w.base)) + 1
 		s = &modelSession{Session: lease.Session{ID: w.lastSession, Owner: m.Owner, Identity: m.Identity, TTL: m.TTL}}
@@ -120,20 +121,20 @@ func (w *model) detach(k *modelKey) {
 // aim helps to generate a log, in which few purely random mutations would succeed. Four times out of five, it rewrites
 // m to name a live session, and an existing key at its current epoch. It then always applies m to w, so that the next
 // mutation is aimed at the resulting state.
-func (w *model) aim(t *rapid.T, m *lease.Mutation) {
+func (w *model) aim(t *rapid.T, m *protocol.Mutation) {
 	if rapid.IntRange(0, 4).Draw(t, "aim") < 4 {
 		if live := w.live(); len(live) > 0 && m.Session != 0 {
 			m.Session = live[int(m.Session)%len(live)].ID
 		}
 		keys := slices.Sorted(maps.Keys(w.keys))
-		needGrant := []lease.Op{lease.OpRenew, lease.OpRelease, lease.OpForget, lease.OpEvict, lease.OpDetach}
+		needGrant := []lease.Op{lease.OpRenew, lease.OpRelease, lease.OpForget, lease.OpEvict, protocol.OpDetach}
 		if slices.Contains(needGrant, m.Op) && len(keys) > 0 {
 			m.Key = rapid.SampledFrom(keys).Draw(t, "granted key")
 			m.Epoch = w.keys[m.Key].Epoch
 		}
 	}
 
-	if m.Op == lease.OpOpenSession || m.Op == lease.OpRenewSession {
+	if m.Op == protocol.OpOpenSession || m.Op == protocol.OpRenewSession {
 		w.decideSession(*m)
 	} else {
 		w.decide(*m)

@@ -12,6 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -43,7 +44,7 @@ type modelKey struct {
 type modelAttempt struct{ owner, requestID string }
 
 // ownedBy reports whether m names the owner and the epoch of the latest grant.
-func (k *modelKey) ownedBy(m lease.Mutation) bool {
+func (k *modelKey) ownedBy(m protocol.Mutation) bool {
 	return k.Epoch > 0 && k.Owner == m.Owner && k.Epoch == m.Epoch
 }
 
@@ -54,7 +55,7 @@ func (w *model) left(k *modelKey) time.Duration { return max(0, k.LeaseUntil.Sub
 // decide applies m to the model. The verdict is "done" if m has changed the record, "found" if it has succeeded
 // without a change, and otherwise the name of the rejection. For example, an acquire of a free key is "done", its
 // retry is "found", and another owner's acquire is then "held".
-func (w *model) decide(m lease.Mutation) (verdict string, remaining time.Duration) {
+func (w *model) decide(m protocol.Mutation) (verdict string, remaining time.Duration) {
 	if m.Validate() != nil {
 		return "invalid", 0
 	}
@@ -71,7 +72,7 @@ func (w *model) decide(m lease.Mutation) (verdict string, remaining time.Duratio
 		return w.decideRelease(k, m)
 	case lease.OpForget:
 		return w.decideForget(k, m)
-	case lease.OpDetach:
+	case protocol.OpDetach:
 		return w.decideDetach(k, m)
 	case lease.OpEvict:
 		return w.decideEvict(k, m)
@@ -82,7 +83,7 @@ func (w *model) decide(m lease.Mutation) (verdict string, remaining time.Duratio
 	}
 }
 
-func (w *model) decideAcquire(k *modelKey, m lease.Mutation) (verdict string, remaining time.Duration) {
+func (w *model) decideAcquire(k *modelKey, m protocol.Mutation) (verdict string, remaining time.Duration) {
 	attempt := modelAttempt{owner: m.Owner, requestID: m.RequestID}
 	remembered := k.attempts[max(0, len(k.attempts)-int(modelSettings.HistoryGrants)):] // still in the history
 	repeatsCurrentGrant := w.held(k) && k.attempts[len(k.attempts)-1] == attempt
@@ -111,7 +112,7 @@ func (w *model) decideAcquire(k *modelKey, m lease.Mutation) (verdict string, re
 	}
 }
 
-func (w *model) decideRenew(k *modelKey, m lease.Mutation) (verdict string, remaining time.Duration) {
+func (w *model) decideRenew(k *modelKey, m protocol.Mutation) (verdict string, remaining time.Duration) {
 	// A renewal attaches its lease if it names a live session of its caller, which has room and lacks the lease so far.
 	session := w.usable(m)
 	attaches := session != nil && k.Session != m.Session && w.hasCapacity(session)
@@ -132,7 +133,7 @@ func (w *model) decideRenew(k *modelKey, m lease.Mutation) (verdict string, rema
 	}
 }
 
-func (w *model) decideRelease(k *modelKey, m lease.Mutation) (verdict string, remaining time.Duration) {
+func (w *model) decideRelease(k *modelKey, m protocol.Mutation) (verdict string, remaining time.Duration) {
 	switch {
 	case !k.ownedBy(m):
 		return "lost", w.left(k)
@@ -146,7 +147,7 @@ func (w *model) decideRelease(k *modelKey, m lease.Mutation) (verdict string, re
 }
 
 // decideForget declares that all state written up to the current epoch is erased.
-func (w *model) decideForget(k *modelKey, m lease.Mutation) (verdict string, remaining time.Duration) {
+func (w *model) decideForget(k *modelKey, m protocol.Mutation) (verdict string, remaining time.Duration) {
 	switch {
 	case !k.ownedBy(m) || !w.held(k):
 		return "lost", w.left(k)
@@ -159,7 +160,7 @@ func (w *model) decideForget(k *modelKey, m lease.Mutation) (verdict string, rem
 	}
 }
 
-func (w *model) decideDetach(k *modelKey, m lease.Mutation) (verdict string, remaining time.Duration) {
+func (w *model) decideDetach(k *modelKey, m protocol.Mutation) (verdict string, remaining time.Duration) {
 	switch {
 	case w.usable(m) == nil:
 		return "session lost", 0
@@ -171,7 +172,7 @@ func (w *model) decideDetach(k *modelKey, m lease.Mutation) (verdict string, rem
 	}
 }
 
-func (w *model) decideEvict(k *modelKey, m lease.Mutation) (verdict string, remaining time.Duration) {
+func (w *model) decideEvict(k *modelKey, m protocol.Mutation) (verdict string, remaining time.Duration) {
 	switch {
 	case k.Epoch == 0 || k.Epoch != m.Epoch:
 		return "lost", w.left(k)
@@ -189,8 +190,8 @@ func (w *model) decideEvict(k *modelKey, m lease.Mutation) (verdict string, rema
 
 // decideRetire deletes the record of a free key. That would also lose its ForgottenAtEpoch, or "floor", so a key that
 // has one needs the mode RetireWithFloor. So does a key with the permanent attribute.
-func (w *model) decideRetire(k *modelKey, m lease.Mutation) (verdict string, remaining time.Duration) {
-	usedRecently := m.Mode == lease.RetireIdle && w.now.Sub(k.LeaseUntil) < time.Minute
+func (w *model) decideRetire(k *modelKey, m protocol.Mutation) (verdict string, remaining time.Duration) {
+	usedRecently := m.Mode == protocol.RetireIdle && w.now.Sub(k.LeaseUntil) < time.Minute
 	permanent := k.ForgottenAtEpoch > 0 || k.Attributes[lease.PermanentAttribute] != ""
 	switch {
 	case k.Epoch == 0:
@@ -208,7 +209,7 @@ func (w *model) decideRetire(k *modelKey, m lease.Mutation) (verdict string, rem
 }
 
 // verdictOf translates an outcome of the FSM to the results of [model.decide].
-func verdictOf(o lease.Outcome) (string, time.Duration) {
+func verdictOf(o protocol.Outcome) (string, time.Duration) {
 	switch err := o.Err.(type) {
 	case nil:
 		if o.Result.Changed {
@@ -234,27 +235,27 @@ func verdictOf(o lease.Outcome) (string, time.Duration) {
 
 // drawMutation returns a random mutation. It draws from few values, so that mutations collide. A value that is
 // listed twice is more likely.
-func drawMutation(t *rapid.T) lease.Mutation {
-	m := lease.Mutation{
+func drawMutation(t *rapid.T) protocol.Mutation {
+	m := protocol.Mutation{
 		Op: rapid.SampledFrom([]lease.Op{
-			lease.OpRenew, lease.OpAcquire, lease.OpOpenSession, lease.OpRenewSession, lease.OpRenew,
-			lease.OpRelease, lease.OpForget, lease.OpEvict, lease.OpRetire, lease.OpDetach,
+			lease.OpRenew, lease.OpAcquire, protocol.OpOpenSession, protocol.OpRenewSession, lease.OpRenew,
+			lease.OpRelease, lease.OpForget, lease.OpEvict, lease.OpRetire, protocol.OpDetach,
 		}).Draw(t, "op"),
 		Key:   rapid.SampledFrom([]string{"a", "a/", "b", "c"}).Draw(t, "key"),
 		Owner: rapid.SampledFrom([]string{"x", "x", "y"}).Draw(t, "owner"),
 	}
 	m.Identity = rapid.SampledFrom([]string{"i", "i", "i", ""}).Draw(t, "identity")
-	if m.Op == lease.OpRenew || m.Op == lease.OpDetach || m.Op == lease.OpRenewSession {
+	if m.Op == lease.OpRenew || m.Op == protocol.OpDetach || m.Op == protocol.OpRenewSession {
 		m.Session = rapid.SampledFrom([]lease.SessionID{1, 2, 0, 3}).Draw(t, "session")
 	}
 	switch m.Op {
-	case lease.OpEvict, lease.OpRetire, lease.OpOpenSession, lease.OpRenewSession, lease.OpDetach:
+	case lease.OpEvict, lease.OpRetire, protocol.OpOpenSession, protocol.OpRenewSession, protocol.OpDetach:
 		m.By = rapid.SampledFrom([]string{"", "ops"}).Draw(t, "by")
 	}
 	switch m.Op {
-	case lease.OpOpenSession:
+	case protocol.OpOpenSession:
 		m.SessionQuota = rapid.Uint64Range(0, 2).Draw(t, "quota")
-	case lease.OpRenewSession:
+	case protocol.OpRenewSession:
 		m.Acknowledged = rapid.Uint64Range(0, 3).Draw(t, "acknowledged")
 	case lease.OpEvict:
 		m.Epoch = rapid.Uint64Range(0, 4).Draw(t, "epoch")
@@ -262,7 +263,7 @@ func drawMutation(t *rapid.T) lease.Mutation {
 		m.Owner = ""
 		return m
 	case lease.OpRetire:
-		m.Mode = rapid.SampledFrom([]lease.Mode{lease.RetireIdle, lease.RetireFree, lease.RetireWithFloor}).Draw(t, "mode")
+		m.Mode = rapid.SampledFrom([]lease.Mode{protocol.RetireIdle, lease.RetireFree, lease.RetireWithFloor}).Draw(t, "mode")
 		m.Owner = ""
 		return m
 	}
@@ -274,7 +275,7 @@ func drawMutation(t *rapid.T) lease.Mutation {
 	} else {
 		m.Epoch = rapid.Uint64Range(0, 4).Draw(t, "epoch")
 	}
-	if m.Op == lease.OpAcquire || m.Op == lease.OpRenew || m.Op == lease.OpOpenSession {
+	if m.Op == lease.OpAcquire || m.Op == lease.OpRenew || m.Op == protocol.OpOpenSession {
 		m.TTL = rapid.SampledFrom([]time.Duration{500, 1000, 100, 99}).Draw(t, "ttl") * time.Millisecond // 99 is too short
 	}
 	return m
@@ -283,9 +284,9 @@ func drawMutation(t *rapid.T) lease.Mutation {
 // drawLog returns a random log that starts with an opening, the first entry of a leader's term. It also returns the
 // mutations of each batch, by log index. That map omits "stale" batches: those stamped with an earlier term, which the
 // FSM must reject whole.
-func drawLog(t *rapid.T) ([]*raft.Log, map[uint64][]lease.Mutation) {
+func drawLog(t *rapid.T) ([]*raft.Log, map[uint64][]protocol.Mutation) {
 	var logs []*raft.Log
-	batches := map[uint64][]lease.Mutation{}
+	batches := map[uint64][]protocol.Mutation{}
 	index := uint64(0)
 	term := uint64(0)
 	since := time.Duration(0) // the leader's clock, from the start
@@ -356,10 +357,10 @@ func TestApplyMatchesModel(t *testing.T) {
 				stamp, _, err := fsm.DecodeBatch(log.Data)
 				require.NoError(rt, err)
 				w.now = max(w.now, stamp.Reading)
-				compareWithModel(rt, w, mutations, response.([]lease.Outcome))
+				compareWithModel(rt, w, mutations, response.([]protocol.Outcome))
 				checkSessions(rt, m, w)
 			} else if log.Type == raft.LogCommand {
-				if _, ok := response.([]lease.Outcome); ok {
+				if _, ok := response.([]protocol.Outcome); ok {
 					rt.Fatalf("Apply(entry %d) = %v, want no outcomes for an opening or a stale batch", log.Index, response)
 				}
 			}
@@ -385,7 +386,7 @@ func TestDryRunPredictsOutcome(t *testing.T) {
 				m.log(batch(stamp)) // advances the clock
 
 				predicted, err := m.DryRun(mutation)
-				actual := m.log(batch(stamp, mutation)).([]lease.Outcome)[0]
+				actual := m.log(batch(stamp, mutation)).([]protocol.Outcome)[0]
 				if !slices.Contains(supported, mutation.Op) {
 					require.ErrorIs(rt, err, errors.ErrUnsupported)
 					continue
@@ -401,9 +402,9 @@ func TestDryRunPredictsOutcome(t *testing.T) {
 	})
 }
 
-func compareWithModel(t *rapid.T, w *model, mutations []lease.Mutation, outcomes []lease.Outcome) {
+func compareWithModel(t *rapid.T, w *model, mutations []protocol.Mutation, outcomes []protocol.Outcome) {
 	for i, mutation := range mutations {
-		if mutation.Op == lease.OpOpenSession || mutation.Op == lease.OpRenewSession {
+		if mutation.Op == protocol.OpOpenSession || mutation.Op == protocol.OpRenewSession {
 			require.Equal(t, w.decideSession(mutation), outcomes[i].Session, "%+v", mutation)
 			continue
 		}

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/internal/protocol"
 )
 
 // Restoring a backup creates a cluster with a new ID. A client that expects the old ID may switch to ("follow")
@@ -52,7 +52,7 @@ func (r *reader) predecessors() Predecessors {
 		r.fail(fmt.Sprintf("more than %d predecessors", maxPredecessors))
 	}
 	for _, id := range ids {
-		if err := lease.ValidateClusterID(id); err != nil {
+		if err := protocol.ValidateClusterID(id); err != nil {
 			r.fail(err.Error())
 		}
 	}

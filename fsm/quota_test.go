@@ -9,10 +9,11 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
-func acquireWithin(key string, q lease.PrefixQuota) lease.Mutation {
+func acquireWithin(key string, q protocol.PrefixQuota) protocol.Mutation {
 	m := acquire(key, "o", "", time.Second)
 	m.Quota = &q
 	return m
@@ -22,14 +23,14 @@ func acquireWithin(key string, q lease.PrefixQuota) lease.Mutation {
 // if it would add a key to a full prefix. The quotas differ between entries, as they do under leaders with
 // different policies.
 func TestKeyQuotaIsExact(t *testing.T) {
-	mutation := rapid.Custom(func(t *rapid.T) lease.Mutation {
+	mutation := rapid.Custom(func(t *rapid.T) protocol.Mutation {
 		key := rapid.StringMatching("[ab]{2,3}").Draw(t, "key")
 		if rapid.Bool().Draw(t, "retire") {
 			return retire(key, lease.RetireFree, "")
 		}
 		prefixLength := rapid.IntRange(0, 2).Draw(t, "prefix")
 		limit := rapid.Uint64Range(0, 4).Draw(t, "limit")
-		return acquireWithin(key, lease.PrefixQuota{Prefix: key[:prefixLength], Keys: limit})
+		return acquireWithin(key, protocol.PrefixQuota{Prefix: key[:prefixLength], Keys: limit})
 	})
 	outer := t
 	rapid.Check(t, func(t *rapid.T) {
@@ -67,7 +68,7 @@ func TestKeyQuotaIsExact(t *testing.T) {
 }
 
 // prefixIsFull reports whether quota allows no further key. A limit of 0 means no limit.
-func prefixIsFull(keys map[string]bool, quota *lease.PrefixQuota) bool {
+func prefixIsFull(keys map[string]bool, quota *protocol.PrefixQuota) bool {
 	return quota.Keys > 0 && keysUnder(keys, quota.Prefix) >= int(quota.Keys)
 }
 
@@ -84,7 +85,7 @@ func keysUnder(keys map[string]bool, prefix string) (n int) {
 // grant, but a new request is rejected.
 func TestLoweredQuotaDoesNotRejectRetry(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
-	a := acquireWithin("a/1", lease.PrefixQuota{Prefix: "a/", Keys: 1, AttributeBytes: 4})
+	a := acquireWithin("a/1", protocol.PrefixQuota{Prefix: "a/", Keys: 1, AttributeBytes: 4})
 	a.RequestID, a.Attributes = "r", map[string]string{"ab": "cd"}
 	m.mustApply(a)
 	a.Quota.AttributeBytes--

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/setting"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -199,7 +200,7 @@ func (r *reader) restoredRecord() lease.Record {
 	record.Attributes = r.attributes()
 	// The key, owner and attributes must be ones that a client could have acquired, so validate them as an
 	// acquire.
-	grant := lease.Mutation{
+	grant := protocol.Mutation{
 		Op:         lease.OpAcquire,
 		Key:        record.Key,
 		Owner:      record.Owner,

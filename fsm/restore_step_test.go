@@ -14,6 +14,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -279,7 +280,7 @@ func TestRestoreNeverReusesEpochs(t *testing.T) {
 		// The highest epoch that the old cluster has granted, by key.
 		tokens := map[string]uint64{}
 		for i, log := range logs {
-			outcomes, _ := old.Apply(log).([]lease.Outcome)
+			outcomes, _ := old.Apply(log).([]protocol.Outcome)
 			for _, o := range outcomes {
 				tokens[o.Result.Record.Key] = max(tokens[o.Result.Record.Key], o.Result.Record.Epoch)
 			}
@@ -331,7 +332,7 @@ func TestPermanentRecordIsRetiredOnlyByForceAfterARestore(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, idle.Keys, 1)
 	assert.Equal(t, "b", idle.Keys[0].Key)
-	for _, mode := range []lease.Mode{lease.RetireIdle, lease.RetireFree} {
+	for _, mode := range []lease.Mode{protocol.RetireIdle, lease.RetireFree} {
 		err := m.do(retire("a", mode, ""))[0].Err
 		assert.ErrorAs(t, err, new(*lease.InUseError))
 		assert.ErrorContains(t, err, lease.PermanentAttribute)

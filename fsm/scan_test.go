@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -61,7 +62,7 @@ func TestSnapshotRestoresLargeRetireEntry(t *testing.T) {
 	m := openMachine(t, fsm.Settings{})
 	var keys []string
 	for range 9 {
-		var grants []lease.Mutation
+		var grants []protocol.Mutation
 		for range 1000 {
 			keys = append(keys, strconv.Itoa(len(keys)))
 			grants = append(grants, acquire(keys[len(keys)-1], strings.Repeat("o", lease.MaxOwnerBytes), "", time.Second))

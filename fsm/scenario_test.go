@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -65,7 +66,7 @@ func runScenario(t *testing.T, text string) string {
 type scenario struct {
 	*machine
 	out     strings.Builder
-	waiting []lease.Mutation // for the next entry
+	waiting []protocol.Mutation // for the next entry
 }
 
 func (s *scenario) printf(format string, args ...any) { fmt.Fprintf(&s.out, "= "+format+"\n", args...) }
@@ -158,9 +159,9 @@ func (s *scenario) list(words []string) {
 
 // parse reads: op key owner [epoch=N] [ttl=D] [id=I] [keep=D] [session=N] [as=IDENTITY] [ack=N]
 // [quota=N] [name:value].
-func (s *scenario) parse(words []string) lease.Mutation {
-	ops := []lease.Op{lease.OpAcquire, lease.OpRenew, lease.OpRelease, lease.OpForget, lease.OpOpenSession, lease.OpRenewSession, lease.OpDetach}
-	m := lease.Mutation{Key: strings.Trim(words[1], `"`), Owner: strings.Trim(words[2], `"`), TTL: time.Second}
+func (s *scenario) parse(words []string) protocol.Mutation {
+	ops := []lease.Op{lease.OpAcquire, lease.OpRenew, lease.OpRelease, lease.OpForget, protocol.OpOpenSession, protocol.OpRenewSession, protocol.OpDetach}
+	m := protocol.Mutation{Key: strings.Trim(words[1], `"`), Owner: strings.Trim(words[2], `"`), TTL: time.Second}
 	m.Op = ops[slices.IndexFunc(ops, func(op lease.Op) bool { return op.String() == words[0] })]
 	var err error
 	for _, word := range words[3:] {
@@ -192,7 +193,7 @@ func (s *scenario) parse(words []string) lease.Mutation {
 }
 
 // parseAdmin parses "evict KEY EPOCH [now] [by=NAME]" and "retire KEY [idle|floor] [by=NAME]".
-func (s *scenario) parseAdmin(words []string) lease.Mutation {
+func (s *scenario) parseAdmin(words []string) protocol.Mutation {
 	m := retire(words[1], lease.RetireFree, "")
 	if words[0] == "evict" {
 		epoch, err := strconv.ParseUint(words[2], 10, 64)
@@ -204,7 +205,7 @@ func (s *scenario) parseAdmin(words []string) lease.Mutation {
 		case "now":
 			m.Mode = lease.EvictNow
 		case "idle":
-			m.Mode = lease.RetireIdle
+			m.Mode = protocol.RetireIdle
 		case "floor":
 			m.Mode = lease.RetireWithFloor
 		default:
@@ -217,7 +218,7 @@ func (s *scenario) parseAdmin(words []string) lease.Mutation {
 }
 
 // describe formats an outcome. A success is "done" if it has changed the record, and "found" otherwise.
-func describe(o lease.Outcome) string {
+func describe(o protocol.Outcome) string {
 	var held *lease.HeldError
 	var lost *lease.LostError
 	switch {

@@ -6,6 +6,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -64,7 +65,7 @@ type session struct {
 func (s session) expiredAt(now lease.Instant) bool { return s.Until <= now }
 
 // usableBy reports whether the caller of m may renew s and attach leases to it.
-func (s session) usableBy(m lease.Mutation, now lease.Instant) bool {
+func (s session) usableBy(m protocol.Mutation, now lease.Instant) bool {
 	return !s.expiredAt(now) && s.Owner == m.Owner && s.Identity == m.Identity
 }
 

@@ -1,6 +1,9 @@
 package fsm
 
-import "github.com/leasenode/leasenode/lease"
+import (
+	"github.com/leasenode/leasenode/internal/protocol"
+	"github.com/leasenode/leasenode/lease"
+)
 
 // This file applies the operations on sessions, and expires sessions. Like the rules in apply.go, they depend only on
 // the previous state and the log entry.
@@ -71,20 +74,20 @@ func (b *batchState) trimDetachments(limit uint64) error {
 }
 
 // openSession creates a session with a new ID, unless a limit or a restore forbids that.
-func (b *batchState) openSession(m lease.Mutation) (lease.Outcome, error) {
+func (b *batchState) openSession(m protocol.Mutation) (protocol.Outcome, error) {
 	switch {
 	case m.TTL > b.meta.settings.TTLLimit():
 		return b.ttlTooLong(m.TTL), nil
 	case b.meta.restore.unfinished(): // the ID below needs the base epoch, which the restore sets
-		return lease.Outcome{Err: &lease.RestoringError{}}, nil
+		return protocol.Outcome{Err: &lease.RestoringError{}}, nil
 	case m.SessionQuota > 0 && b.sessions.count(m.Identity) >= m.SessionQuota:
-		return lease.Outcome{Err: &lease.ExhaustedError{
+		return protocol.Outcome{Err: &lease.ExhaustedError{
 			Quota:    lease.QuotaSessions,
 			Resource: "sessions",
 			Limit:    m.SessionQuota,
 		}}, nil
 	case b.meta.sessions >= b.meta.settings.MaxSessions:
-		return lease.Outcome{Err: &lease.ExhaustedError{Resource: "sessions", Limit: b.meta.settings.MaxSessions}}, nil
+		return protocol.Outcome{Err: &lease.ExhaustedError{Resource: "sessions", Limit: b.meta.settings.MaxSessions}}, nil
 	}
 
 	// If this cluster was restored from a backup, a holder may still use a session ID of the old cluster, and that ID
@@ -104,13 +107,13 @@ func (b *batchState) openSession(m lease.Mutation) (lease.Outcome, error) {
 }
 
 // renewSession extends a session by its TTL, and records the detachments that the holder acknowledges.
-func (b *batchState) renewSession(m lease.Mutation) (lease.Outcome, error) {
+func (b *batchState) renewSession(m protocol.Mutation) (protocol.Outcome, error) {
 	before, err := b.sessions.get(m.Session)
 	if err != nil {
-		return lease.Outcome{}, err
+		return protocol.Outcome{}, err
 	}
 	if !before.usableBy(m, b.meta.now) {
-		return lease.Outcome{Err: &lease.SessionLostError{Session: m.Session}}, nil
+		return protocol.Outcome{Err: &lease.SessionLostError{Session: m.Session}}, nil
 	}
 	after := before
 	after.Until = b.meta.now.Add(after.TTL)
@@ -121,8 +124,8 @@ func (b *batchState) renewSession(m lease.Mutation) (lease.Outcome, error) {
 
 // outcome returns the response to opening or renewing s. It has only the numbers of the detachments. The leader
 // looks up their keys with [FSM.Detached], so that followers are spared that work.
-func (s session) outcome(now lease.Instant) lease.Outcome {
-	return lease.Outcome{Session: &lease.SessionResult{
+func (s session) outcome(now lease.Instant) protocol.Outcome {
+	return protocol.Outcome{Session: &lease.SessionResult{
 		Session:      s.Session,
 		Now:          now,
 		Remaining:    s.Until.Sub(now),
@@ -131,28 +134,28 @@ func (s session) outcome(now lease.Instant) lease.Outcome {
 	}}
 }
 
-// applyDetach takes a lease out of the session that the mutation names. The leader proposes this ([lease.OpDetach])
+// applyDetach takes a lease out of the session that the mutation names. The leader proposes this ([protocol.OpDetach])
 // when a holder has lost its permission for the key. It does nothing if the lease is not attached to that session, and
 // it never adds to the key's history.
-func (s step) applyDetach() (lease.Outcome, error) {
+func (s step) applyDetach() (protocol.Outcome, error) {
 	m, now := s.mutation, s.batch.meta.now
 	from, err := s.batch.sessions.get(m.Session)
 	if err != nil {
-		return lease.Outcome{}, err
+		return protocol.Outcome{}, err
 	}
 	if !from.usableBy(m, now) {
-		return lease.Outcome{Err: &lease.SessionLostError{Session: m.Session}}, nil
+		return protocol.Outcome{Err: &lease.SessionLostError{Session: m.Session}}, nil
 	}
 	if s.record.Session != from.ID {
 		return s.unchanged(s.record.RemainingAt(now)), nil
 	}
 
 	if err := s.detach(); err != nil {
-		return lease.Outcome{}, err
+		return protocol.Outcome{}, err
 	}
 	after := *s.before
 	after.record = s.record
 	result := lease.Result{Record: s.record, Now: now, Remaining: s.record.RemainingAt(now), Changed: true}
 	err = s.batch.write(s.before, change{op: m.Op, after: &after})
-	return lease.Outcome{Result: result}, err
+	return protocol.Outcome{Result: result}, err
 }

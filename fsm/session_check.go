@@ -5,6 +5,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -69,7 +70,7 @@ func (r row) isAttachment() bool {
 
 func (r row) isDetachment() bool {
 	const keyBytes = rowPrefixBytes + 8 // the key ends with the number of the detachment
-	return len(r.key) == keyBytes && r.key[0] == rowDetachment && lease.ValidateKey(string(r.value)) == nil
+	return len(r.key) == keyBytes && r.key[0] == rowDetachment && protocol.ValidateKey(string(r.value)) == nil
 }
 
 func (r row) isSession() bool {

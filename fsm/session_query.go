@@ -3,6 +3,7 @@ package fsm
 import (
 	"cmp"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -31,7 +32,7 @@ func (f *FSM) Detached(renewal lease.SessionResult) (keys []string, err error) {
 		unacknowledged := detachmentRange{after: renewal.Acknowledged, last: renewal.Detachments}
 		for r := range l.detachments(renewal.Session.ID, unacknowledged) {
 			bytes += len(r.value)
-			if bytes > lease.MaxDetachedBytes || len(keys) == f.limits.DetachedKeys {
+			if bytes > protocol.MaxDetachedBytes || len(keys) == f.limits.DetachedKeys {
 				break
 			}
 			keys = append(keys, string(r.value))

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/internal/test/testsize"
@@ -30,20 +31,20 @@ import (
 //	mutationsFor(n, f)             the mutations f(0) to f(n-1)
 //	benchKey(i)                    the i-th key in sort order
 
-func openSession(owner string, ttl time.Duration) lease.Mutation {
-	return lease.OpenSessionRequest{Owner: owner, TTL: ttl}.Mutation()
+func openSession(owner string, ttl time.Duration) protocol.Mutation {
+	return protocol.MutationOf(lease.OpenSessionRequest{Owner: owner, TTL: ttl})
 }
 
-func renewSession(id lease.SessionID, owner string, acknowledged uint64) lease.Mutation {
-	return lease.RenewSessionRequest{Session: id, Owner: owner, Acknowledged: acknowledged}.Mutation()
+func renewSession(id lease.SessionID, owner string, acknowledged uint64) protocol.Mutation {
+	return protocol.MutationOf(lease.RenewSessionRequest{Session: id, Owner: owner, Acknowledged: acknowledged})
 }
 
-func inSession(id lease.SessionID, m lease.Mutation) lease.Mutation {
+func inSession(id lease.SessionID, m protocol.Mutation) protocol.Mutation {
 	m.Session = id
 	return m
 }
 
-func (m *machine) mustApplySession(mutation lease.Mutation) *lease.SessionResult {
+func (m *machine) mustApplySession(mutation protocol.Mutation) *lease.SessionResult {
 	m.t.Helper()
 	outcome := m.do(mutation)[0]
 	require.NoError(m.t, outcome.Err)
@@ -57,8 +58,8 @@ func (m *machine) fillSession(n int, key func(int) string) lease.SessionID {
 	id := m.mustApplySession(openSession("x", time.Minute)).Session.ID
 	for first := 0; first < n; first += perEntry {
 		size := min(perEntry, n-first)
-		m.do(mutationsFor(size, func(i int) lease.Mutation { return acquire(key(first+i), "x", "", time.Second) })...)
-		m.do(mutationsFor(size, func(i int) lease.Mutation {
+		m.do(mutationsFor(size, func(i int) protocol.Mutation { return acquire(key(first+i), "x", "", time.Second) })...)
+		m.do(mutationsFor(size, func(i int) protocol.Mutation {
 			return inSession(id, renew(key(first+i), "x", 1, time.Second))
 		})...)
 		await(m.t, m, m.index)
@@ -98,7 +99,7 @@ func (m *machine) page(renewal *lease.SessionResult) []string {
 // fillBacklog opens a session of owner x with n unacknowledged detachments. It attaches n leases, and evicts them.
 func (m *machine) fillBacklog(n int, key func(int) string) lease.SessionID {
 	id := m.fillSession(n, key)
-	evictions := mutationsFor(n, func(i int) lease.Mutation { return evict(key(i), 1, lease.EvictNow, "") })
+	evictions := mutationsFor(n, func(i int) protocol.Mutation { return evict(key(i), 1, lease.EvictNow, "") })
 	for chunk := range slices.Chunk(evictions, 500) {
 		m.do(chunk...)
 	}
@@ -108,7 +109,7 @@ func (m *machine) fillBacklog(n int, key func(int) string) lease.SessionID {
 // A session has two more detachments than fit on a page. Short keys reach the limit on their number, and long
 // keys the limit on bytes.
 func TestSessionPagesDetachedKeys(t *testing.T) {
-	for keyBytes, pageSize := range map[int]int{8: lease.MaxDetachedKeys, 512: lease.MaxDetachedBytes / 512} {
+	for keyBytes, pageSize := range map[int]int{8: protocol.MaxDetachedKeys, 512: protocol.MaxDetachedBytes / 512} {
 		m := openMachine(t, fsm.Settings{})
 		key := func(i int) string { return fmt.Sprintf("%0*d", keyBytes, i) }
 		id := m.fillBacklog(pageSize+2, key)
@@ -158,7 +159,7 @@ func TestSessionDetachHasOnlyAnExpiryEvent(t *testing.T) {
 	id := m.fillSession(1, benchKey)
 	w := watchEvents(t, m, query.KeyFilter{}, m.index)
 	m.since = time.Second
-	m.do(lease.Mutation{Op: lease.OpDetach, Key: benchKey(0), Owner: "x", Session: id}, renewSession(id, "x", 0))
+	m.do(protocol.Mutation{Op: protocol.OpDetach, Key: benchKey(0), Owner: "x", Session: id}, renewSession(id, "x", 0))
 	m.since = time.Minute
 	m.do()
 	require.NoError(t, w.readTo(m.index))

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -133,7 +134,7 @@ func TestHeldLeaseKeepsItsTTLUnderALowerLimit(t *testing.T) {
 	m.mustApply(first)
 	m.mustApply(acquire("short", "o", "", time.Second))
 	m.log(fsm.EncodeChanges(map[string]uint64{"max-ttl-ms": 60_000, "history-grants": 1, "history-renewals": 1}))
-	rejected := func(mutation lease.Mutation, want lease.Code) {
+	rejected := func(mutation protocol.Mutation, want lease.Code) {
 		t.Helper()
 		if err := m.do(mutation)[0].Err; lease.CodeOf(err) != want {
 			t.Errorf("%+v: got %v, want %s", mutation, err, want)

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -140,7 +141,7 @@ func (c *checker) checkRecord(payload []byte) error {
 // decodeRecord.
 func (m meta) checkRecord(s *stored) error {
 	// The fields must be ones that a client could have sent, so validate them as an acquire.
-	grant := lease.Mutation{
+	grant := protocol.Mutation{
 		Op:         lease.OpAcquire,
 		Key:        s.record.Key,
 		Owner:      s.record.Owner,

@@ -19,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -392,7 +393,7 @@ func TestSnapshotMemoryIsBounded(t *testing.T) {
 	const records, perEntry, limit = 200_000, 2000, 24 << 20
 	m := openMachine(t, fsm.Settings{})
 	for i := range records / perEntry {
-		mutations := make([]lease.Mutation, perEntry)
+		mutations := make([]protocol.Mutation, perEntry)
 		for j := range mutations {
 			mutations[j] = acquire(fmt.Sprintf("orgs/some-organization/tenants/tenant-%09d", i*perEntry+j), "host-17.example.org/worker-3", "request-0123456789abcdef", time.Minute)
 		}

@@ -169,7 +169,7 @@ func (s *stored) maxTTLProblem(now lease.Instant) string {
 	latest, until := s.latest(), s.record.LeaseUntil
 	extendedAt := latest.at
 	// Suppose that a lease joins a session on Monday, and leaves it on Friday. It keeps Friday's expiry, but its history
-	// still ends on Monday, because neither the session's renewals nor lease.OpDetach appear in it.
+	// still ends on Monday, because neither the session's renewals nor protocol.OpDetach appear in it.
 	detachedSinceRenewal := latest.session != 0 && s.record.Session == 0
 	if detachedSinceRenewal {
 		extendedAt = now

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -56,7 +57,7 @@ func TestVerifyAcceptsReachableStates(t *testing.T) {
 			ttl := lease.MinTTL + time.Duration(r.IntN(3000))*time.Millisecond
 			delayed := release(key, owner, epoch)
 			delayed.Keep = ttl / 2
-			choices := []lease.Mutation{
+			choices := []protocol.Mutation{
 				delayed,
 				acquire(key, owner, "", ttl),
 				renew(key, owner, epoch, ttl),
@@ -80,7 +81,7 @@ func TestVerifyAcceptsLeaseDetachedLongAfterItsRenewal(t *testing.T) {
 		m.since += 59 * time.Second
 		m.mustApplySession(renewSession(id, "x", 0))
 	}
-	m.mustApply(lease.Mutation{Op: lease.OpDetach, Key: "k", Owner: "x", Session: id})
+	m.mustApply(protocol.Mutation{Op: protocol.OpDetach, Key: "k", Owner: "x", Session: id})
 	_, err := m.Verify()
 	require.NoError(t, err)
 }

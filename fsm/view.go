@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
@@ -33,9 +34,9 @@ func (f *FSM) Get(key string) (query.View, error) {
 // DryRun returns the outcome that a renewal, release, eviction or retirement would have as of the last applied entry,
 // and changes nothing. The outcome omits the lease's session, which decides only when the lease expires. It fails for
 // any other mutation. Further errors: [ErrClosed], [*CorruptStateError], [*InvariantError].
-func (f *FSM) DryRun(m lease.Mutation) (outcome lease.Outcome, err error) {
+func (f *FSM) DryRun(m protocol.Mutation) (outcome protocol.Outcome, err error) {
 	if !slices.Contains([]lease.Op{lease.OpRenew, lease.OpRelease, lease.OpEvict, lease.OpRetire}, m.Op) {
-		return lease.Outcome{}, fmt.Errorf("dry run of %v: %w", m.Op, errors.ErrUnsupported)
+		return protocol.Outcome{}, fmt.Errorf("dry run of %v: %w", m.Op, errors.ErrUnsupported)
 	}
 	m.Session = 0
 	err = f.lookUp([]string{m.Key}, func(l lookup) error {

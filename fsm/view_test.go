@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
@@ -162,7 +163,7 @@ func TestHistoryPages(t *testing.T) {
 func TestHistoryPageLimitsScanOfTrimmedOperations(t *testing.T) {
 	m := openMachine(t, fsm.Settings{HistoryRenewals: 1})
 	m.mustApply(acquire("k", "x", "", time.Second))
-	renewals := make([]lease.Mutation, 1000)
+	renewals := make([]protocol.Mutation, 1000)
 	for range 9 {
 		for i := range renewals {
 			// Each renewal extends the lease slightly.
@@ -187,7 +188,7 @@ func TestViewsAreConsistentDuringWrites(t *testing.T) {
 	// Both keys of a pair are granted by one entry, so they are equal in every state.
 	step := func() {
 		m.since += time.Second
-		var mutations []lease.Mutation
+		var mutations []protocol.Mutation
 		for i := range pairs {
 			mutations = append(mutations, acquire(fmt.Sprintf("left-%02d", i), "x", "", time.Second), acquire(fmt.Sprintf("right-%02d", i), "x", "", time.Second))
 		}

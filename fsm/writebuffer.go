@@ -6,8 +6,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
-	"github.com/leasenode/leasenode/lease"
 )
 
 // A log entry takes three steps to reach the state file:
@@ -40,7 +40,7 @@ type writeBuffer struct {
 	// entryBytes is the size of the applied log entries. They stay in memory, because the strings of a record point
 	// into the entry that set them.
 	entryBytes int
-	mutations  []lease.Mutation // reused to decode each entry
+	mutations  []protocol.Mutation // reused to decode each entry
 	// failed is set after a partially applied entry or a failed commit. The buffer must not be
 	// committed afterwards.
 	failed bool

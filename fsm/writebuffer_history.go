@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"slices"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -34,7 +35,7 @@ func (b *historyBuffer) writes() []keyValue { return slices.Concat(b.removed, b.
 func (b *historyBuffer) apply(changes []change, m *meta) error {
 	references := b.references[:0]
 	for _, c := range changes {
-		isRecorded := c.op != lease.OpDetach // detaching a lease from its session appears in no history
+		isRecorded := c.op != protocol.OpDetach // detaching a lease from its session appears in no history
 		if isRecorded && historyBucketFor(c.op) == b.bucket {
 			references = append(references, operationRef{ordinal: c.position.Ordinal, key: c.key(), retired: c.retired})
 		}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/internal/core"
 	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -133,7 +134,7 @@ func (h *Holder) retryTransient(ctx context.Context, call func(context.Context) 
 		bounded, cancel := context.WithTimeout(retry.For(ctx, retry.Recovery), h.config.TTL)
 		err := call(bounded)
 		cancel()
-		delay := lease.RetryAfter(err)
+		delay := protocol.RetryAfter(err)
 		code := lease.CodeOf(err)
 		transient := delay > 0 || code == lease.CodeUnavailable || code == lease.CodeOutcomeUnknown
 		if !transient {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/internal/core"
 	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -29,7 +30,7 @@ func (s *retryState) noteCall() { s.calledAt = time.Now() }
 
 // noteResult records the error of a call, and returns it. A rejection stands until its retry is sent.
 func (s *retryState) noteResult(err error) error {
-	if !errors.Is(err, retry.ErrBackingOff) || lease.RetryAfter(s.lastErr) == 0 {
+	if !errors.Is(err, retry.ErrBackingOff) || protocol.RetryAfter(s.lastErr) == 0 {
 		s.lastErr = err
 	}
 	return s.lastErr
@@ -76,7 +77,7 @@ func (q *acquisition) awaitRetry(ctx context.Context, err error) (finalErr error
 		return q.retryRestoring(ctx, err, restoring.Remaining)
 	case waits && lease.CodeOf(err) == lease.CodeRolledBack:
 		return q.retryRolledBack(ctx, err)
-	case lease.RetryAfter(err) > 0:
+	case protocol.RetryAfter(err) > 0:
 		return q.retryThrottled(ctx, err)
 	case isLost:
 		return q.retryMissedGrant(ctx, err)
@@ -86,7 +87,7 @@ func (q *acquisition) awaitRetry(ctx context.Context, err error) (finalErr error
 	case errors.Is(err, lease.ErrUnavailable):
 		return q.retryUnavailable(ctx, err)
 	default: // a permanent error, such as "forbidden", does not say whether an earlier call was granted
-		return lease.KeepUnknown(q.retries.unknownErr, err)
+		return protocol.KeepUnknown(q.retries.unknownErr, err)
 	}
 }
 

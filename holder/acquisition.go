@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/internal/core"
 	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -33,7 +34,7 @@ type acquisition struct {
 func (h *Holder) newAcquisition(key string, o acquireOptions) *acquisition {
 	var notify func(error)
 	if o.notify != nil {
-		notify = lease.WaitObserver(o.notify)
+		notify = protocol.WaitObserver(o.notify)
 	}
 	return &acquisition{
 		holder:  h,
@@ -163,7 +164,7 @@ type grant struct {
 // at most a quarter of the TTL.
 func (h *Holder) maxWait() time.Duration {
 	if h.storeOmitsSentAt.Load() {
-		return lease.MaxPollFor(h.config.TTL)
+		return protocol.MaxPollFor(h.config.TTL)
 	}
 	return lease.MaxWait
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -156,7 +157,7 @@ func TestAcquireHonoursRetryAfter(t *testing.T) {
 		if took := time.Since(began); err != nil || took < time.Minute || took > 90*time.Second {
 			t.Errorf("Acquire = %v after %v, want success after 60s to 90s", err, took)
 		}
-		w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{Err: lease.KeepUnknown(lease.ErrOutcomeUnknown, limited)})
+		w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{Err: protocol.KeepUnknown(lease.ErrOutcomeUnknown, limited)})
 		w.faulty.FailAll(leasetest.Acquire, leasetest.Fault{Err: limited})
 		defer time.AfterFunc(2*time.Minute, h.Close).Stop()
 		_, err = h.Acquire(t.Context(), "other")

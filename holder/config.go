@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/core"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -93,7 +94,7 @@ func (c Config) Validate() error {
 	c = c.withDefaults()
 	// The store's limits on the owner, TTL and attributes are checked by validating a sample request.
 	request := lease.AcquireRequest{Key: "any", Owner: c.Owner, TTL: c.TTL, Attributes: c.Attributes}
-	faults := []error{request.Mutation().Validate()}
+	faults := []error{protocol.MutationOf(request).Validate()}
 	if c.Margin < 0 || c.Margin >= c.TTL {
 		faults = append(faults, &lease.InvalidError{
 			Field:   "margin",

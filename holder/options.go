@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/core"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -69,7 +70,7 @@ func WithWaitForNextRound() AcquireOption { return func(o *acquireOptions) { o.n
 func (o acquireOptions) skipsRound() bool { return o.atLeast > 0 && !o.nextRound }
 
 func (o acquireOptions) validate(key string, mode acquireMode) error {
-	faults := []error{lease.ValidateKey(key)}
+	faults := []error{protocol.ValidateKey(key)}
 	if mode == waitIfHeld && o.skipsRound() {
 		faults = append(faults, &lease.InvalidError{
 			Field:   "at_least",
@@ -94,7 +95,7 @@ func (o acquireOptions) validate(key string, mode acquireMode) error {
 			Limit:   fmt.Sprintf("1 to %d", MaxSlots),
 		})
 	case faults[0] == nil: // the key is valid, but may be too long with the highest slot number
-		faults[0] = lease.ValidateKey(slotKey(key, *o.slots-1))
+		faults[0] = protocol.ValidateKey(slotKey(key, *o.slots-1))
 	}
 	return errors.Join(faults...)
 }

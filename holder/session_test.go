@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -349,7 +350,7 @@ func TestSessionIgnoresAttachmentOvertakenByDetachment(t *testing.T) {
 // need no renewal of its own.
 func TestSessionDetachesOnlyTheLeasesInItsPages(t *testing.T) {
 	withSession(t, func(t *testing.T, s *sessionTest) {
-		leases := acquireMany(t, s.h, lease.MaxDetachedKeys+1)
+		leases := acquireMany(t, s.h, protocol.MaxDetachedKeys+1)
 		time.Sleep(ttl)
 		for _, l := range leases {
 			s.evict(l, lease.MaxTTL)

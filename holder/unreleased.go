@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -39,7 +40,7 @@ func needsRetry(err error) bool {
 	if err == nil || lease.CodeOf(err) == lease.CodeRolledBack {
 		return false
 	}
-	return retry.Possible(err) || lease.RetryAfter(err) > 0
+	return retry.Possible(err) || protocol.RetryAfter(err) > 0
 }
 
 // releaseEventually keeps releasing l in the background, if err says that the store has not served its release.

@@ -15,7 +15,7 @@ import (
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
-	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/raftnet"
 )
 
@@ -307,8 +307,8 @@ func validatePeers(flag string, peers []Peer) error {
 }
 
 func validateID(flag, id string) error {
-	if err := lease.ValidateMemberID(id); err != nil {
-		return fmt.Errorf("%s: the name %q must be %s", flag, id, lease.MemberIDLimit)
+	if err := protocol.ValidateMemberID(id); err != nil {
+		return fmt.Errorf("%s: the name %q must be %s", flag, id, protocol.MemberIDLimit)
 	}
 	return nil
 }

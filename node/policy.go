@@ -11,8 +11,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/server/access"
-	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node/internal/jwtauth"
 )
 
@@ -55,7 +55,7 @@ func (n *Node) openPolicy() (*access.Control, error) {
 }
 
 // keyQuotas returns the policy's limits on the number of keys under a prefix.
-func (n *Node) keyQuotas() []lease.PrefixQuota {
+func (n *Node) keyQuotas() []protocol.PrefixQuota {
 	if n.policy == nil {
 		return nil
 	}

@@ -3,7 +3,7 @@ package node
 import (
 	"sync/atomic"
 
-	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/internal/protocol"
 )
 
 // This file detects whether the node keeps up with the log. Once per "round", by default every second, monitorLoop
@@ -32,7 +32,7 @@ type progress struct {
 func (p *progress) check(furthest uint64) {
 	applied := p.applied()
 	p.stall.advanceTo(applied)
-	p.lagging.Store(lease.Lagging(applied, p.committed.oldest()))
+	p.lagging.Store(protocol.Lagging(applied, p.committed.oldest()))
 	p.committed.push(furthest)
 	if applied < p.committed.newest() { // even one missing entry counts, since it can be a change of owner
 		p.stall.countRoundBehind()

@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
@@ -91,15 +92,15 @@ func (s starting) Restore(context.Context, []byte) (lease.RestoreProgress, error
 
 func (s starting) ChangeMember(context.Context, lease.MemberChange) error { return s.unavailable() }
 
-func (s starting) Propose(context.Context, []lease.Mutation) ([]lease.Outcome, error) {
+func (s starting) Propose(context.Context, []protocol.Mutation) ([]protocol.Outcome, error) {
 	return nil, s.unavailable()
 }
 
-func (s starting) Wait(context.Context, lease.Poll) (lease.Result, error) {
+func (s starting) Wait(context.Context, protocol.Poll) (lease.Result, error) {
 	return lease.Result{}, s.unavailable()
 }
 
-func (s starting) ReleaseTo(context.Context, lease.Mutation, string) (lease.Result, error) {
+func (s starting) ReleaseTo(context.Context, protocol.Mutation, string) (lease.Result, error) {
 	return lease.Result{}, s.unavailable()
 }
 
@@ -125,8 +126,8 @@ func (s starting) History(query.History) (query.HistoryView, error) {
 	return query.HistoryView{}, s.unavailable()
 }
 
-func (s starting) DryRun(lease.Mutation) (lease.Outcome, error) {
-	return lease.Outcome{}, s.unavailable()
+func (s starting) DryRun(protocol.Mutation) (protocol.Outcome, error) {
+	return protocol.Outcome{}, s.unavailable()
 }
 
 func (s starting) Session(lease.SessionID) (lease.Session, bool) { return lease.Session{}, false }

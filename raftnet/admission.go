@@ -37,7 +37,7 @@ type admission struct {
 //
 // The acquire of a held key adds no lease, and is admitted. So a client that has missed the response with its grant can
 // retry to get it. But while its first attempt is still in flight, the key is not yet held. The retry can then be
-// rejected, although the first attempt later succeeds: see [lease.KeepUnknown].
+// rejected, although the first attempt later succeeds: see [protocol.KeepUnknown].
 func (a *admission) admit(ctx context.Context, key string) error {
 	saturation := a.load.saturationFor(flow.Of(ctx))
 	if saturation < 1 {

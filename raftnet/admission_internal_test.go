@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -126,16 +127,16 @@ func TestAcquiresSlowDownBeforeSaturation(t *testing.T) {
 
 func TestWeighCountsWhatWillRecur(t *testing.T) {
 	for name, tc := range map[string]struct {
-		mutation            lease.Mutation
+		mutation            protocol.Mutation
 		requests, recurring int
 	}{
-		"acquire":            {lease.Mutation{Op: lease.OpAcquire}, 1, 0},
-		"standalone renewal": {lease.Mutation{Op: lease.OpRenew}, 1, 1},
-		"attachment":         {lease.Mutation{Op: lease.OpRenew, Session: 1}, 1, 0},
-		"session renewal":    {lease.Mutation{Op: lease.OpRenewSession, Session: 1}, 1, 1},
-		"new session":        {lease.Mutation{Op: lease.OpOpenSession}, openWeight, openWeight},
+		"acquire":            {protocol.Mutation{Op: lease.OpAcquire}, 1, 0},
+		"standalone renewal": {protocol.Mutation{Op: lease.OpRenew}, 1, 1},
+		"attachment":         {protocol.Mutation{Op: lease.OpRenew, Session: 1}, 1, 0},
+		"session renewal":    {protocol.Mutation{Op: protocol.OpRenewSession, Session: 1}, 1, 1},
+		"new session":        {protocol.Mutation{Op: protocol.OpOpenSession}, openWeight, openWeight},
 	} {
-		requests, recurring := weigh([]lease.Mutation{tc.mutation})
+		requests, recurring := weigh([]protocol.Mutation{tc.mutation})
 		require.Equal(t, []int{tc.requests, tc.recurring}, []int{requests, recurring}, name)
 	}
 }

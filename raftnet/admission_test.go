@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -32,8 +33,8 @@ func never() bool { return false }
 // sendUntil sends batches until done returns true, or for 8 s.
 func (r renewals) sendUntil(l *member, done func() bool) {
 	_, _ = l.do(acquire("r", "o", time.Hour)) // fails if the key is already held
-	renewal := lease.Mutation{Op: lease.OpRenew, Key: "r", Owner: "o", Epoch: 1, TTL: time.Second}
-	batch := slices.Repeat([]lease.Mutation{renewal}, r.size)
+	renewal := protocol.Mutation{Op: lease.OpRenew, Key: "r", Owner: "o", Epoch: 1, TTL: time.Second}
+	batch := slices.Repeat([]protocol.Mutation{renewal}, r.size)
 	var all sync.WaitGroup
 	defer all.Wait()
 	ctx, cancel := context.WithTimeout(context.Background(), 8*time.Second)
@@ -46,7 +47,7 @@ func (r renewals) sendUntil(l *member, done func() bool) {
 // wantRejected checks that an acquire of key is rejected because of the overload.
 func (m *member) wantRejected(t *testing.T, key string) {
 	t.Helper()
-	if _, err := m.do(acquire(key, "new", time.Hour)); lease.RetryAfter(err) < time.Second {
+	if _, err := m.do(acquire(key, "new", time.Hour)); protocol.RetryAfter(err) < time.Second {
 		t.Errorf("acquire %q at saturation %.2f: %v, want a rejection with a retry delay", key, m.saturation(t), err)
 	}
 }
@@ -73,8 +74,8 @@ func TestSaturatedLeaderRejectsOnlyNewLeases(t *testing.T) {
 		entries := l.entries(t, "applied")
 		l.wantRejected(t, "new")
 		l.wantRejected(t, "old")
-		_, err := l.Wait(t.Context(), lease.Poll{Mutation: acquire("new", "o", time.Hour), Wait: time.Second})
-		if lease.RetryAfter(err) == 0 {
+		_, err := l.Wait(t.Context(), protocol.Poll{Mutation: acquire("new", "o", time.Hour), Wait: time.Second})
+		if protocol.RetryAfter(err) == 0 {
 			t.Errorf("Wait(free key) = %v, want a rejection with a retry delay", err)
 		}
 		n := l.metric(t, "leasenode_admission_rejections_total", "").GetCounter().GetValue()
@@ -88,7 +89,7 @@ func TestSaturatedLeaderRejectsOnlyNewLeases(t *testing.T) {
 			t.Errorf("retried acquire = %+v, want epoch 1", a)
 		}
 		l.mustDo(t, acquire("recent", "successor", time.Second))
-		_, err = l.Propose(flow.With(t.Context(), "other"), []lease.Mutation{acquire("other", "o", time.Hour)})
+		_, err = l.Propose(flow.With(t.Context(), "other"), []protocol.Mutation{acquire("other", "o", time.Hour)})
 		if err != nil {
 			t.Errorf("Propose() in another flow = %v, want nil", err)
 		}
@@ -144,8 +145,8 @@ func TestSlownessSaturatesOnlyUnderLoad(t *testing.T) {
 // The leader is equally late in both cases. New sessions announce renewals, so they close admission although none has
 // been renewed. Acquires alone do not.
 func TestLateLeaderRejectsOnlyIfItsLoadRecurs(t *testing.T) {
-	for _, m := range []lease.Mutation{
-		lease.OpenSessionRequest{Owner: "holder", TTL: sessionTTL}.Mutation(),
+	for _, m := range []protocol.Mutation{
+		protocol.MutationOf(lease.OpenSessionRequest{Owner: "holder", TTL: sessionTTL}),
 		acquire("k", "holder", sessionTTL),
 	} {
 		withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
@@ -155,7 +156,7 @@ func TestLateLeaderRejectsOnlyIfItsLoadRecurs(t *testing.T) {
 				time.Sleep(20 * time.Millisecond)
 			}
 			_, err := l.do(acquire("new", "o", time.Hour))
-			require.Equal(t, m.Op == lease.OpOpenSession, lease.RetryAfter(err) > 0, "after %v: %v", m.Op, err)
+			require.Equal(t, m.Op == protocol.OpOpenSession, protocol.RetryAfter(err) > 0, "after %v: %v", m.Op, err)
 		})
 	}
 }
@@ -175,7 +176,7 @@ func TestLateLeaderCountsRenewalsThatDoNotAttach(t *testing.T) {
 }
 
 // proposeLate proposes mutations five times, each a second after they arrived.
-func (m *member) proposeLate(t *testing.T, mutations ...lease.Mutation) {
+func (m *member) proposeLate(t *testing.T, mutations ...protocol.Mutation) {
 	t.Helper()
 	for range 5 {
 		ctx := flow.WithArrival(t.Context())

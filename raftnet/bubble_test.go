@@ -20,6 +20,7 @@ import (
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
 )
@@ -369,16 +370,16 @@ func (c *cluster) heal() {
 }
 
 // do proposes one mutation at m.
-func (m *member) do(mutation lease.Mutation) (lease.Result, error) {
+func (m *member) do(mutation protocol.Mutation) (lease.Result, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	outcomes, err := m.Propose(ctx, []lease.Mutation{mutation})
+	outcomes, err := m.Propose(ctx, []protocol.Mutation{mutation})
 	if err != nil {
 		return lease.Result{}, err
 	}
 	return outcomes[0].Result, outcomes[0].Err
 }
 
-func acquire(key, owner string, ttl time.Duration) lease.Mutation {
-	return lease.AcquireRequest{Key: key, Owner: owner, TTL: ttl}.Mutation()
+func acquire(key, owner string, ttl time.Duration) protocol.Mutation {
+	return protocol.MutationOf(lease.AcquireRequest{Key: key, Owner: owner, TTL: ttl})
 }

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -17,7 +18,7 @@ import (
 type call struct {
 	ctx       context.Context // the caller's; when it is done, items that are still queued are dropped
 	items     []item
-	outcomes  []lease.Outcome
+	outcomes  []protocol.Outcome
 	priority  priority
 	term      uint64 // the only term in which the items may be proposed, or anyTerm
 	onSession bool   // it opens, renews or detaches from a session
@@ -40,11 +41,11 @@ const anyTerm = 0
 // may have become free, the leader inserts an acquire on behalf of its first waiter.
 type item struct {
 	call     *call
-	mutation *lease.Mutation
+	mutation *protocol.Mutation
 	body     []byte       // mutation, encoded for the log
 	state    atomic.Int32 // waiting, packed, dropped or finished
 	kind     itemKind
-	outcome  *lease.Outcome // in call.outcomes; set before state is finished
+	outcome  *protocol.Outcome // in call.outcomes; set before state is finished
 
 	to string // in a release: the waiting owner who is to get the key, or "" for the first in line
 
@@ -83,7 +84,7 @@ func newCall(ctx context.Context, bodies [][]byte) *call {
 	c := &call{
 		ctx:      ctx,
 		items:    make([]item, len(bodies)),
-		outcomes: make([]lease.Outcome, len(bodies)),
+		outcomes: make([]protocol.Outcome, len(bodies)),
 		done:     make(chan struct{}),
 	}
 	for i, body := range bodies {
@@ -107,7 +108,7 @@ func newTick(ctx context.Context) *call {
 func newExpiryMarker(ctx context.Context, key string) *call {
 	c := newCall(ctx, [][]byte{nil})
 	c.items[0].kind = itemExpiryMarker
-	c.items[0].mutation = &lease.Mutation{Key: key}
+	c.items[0].mutation = &protocol.Mutation{Key: key}
 	return c
 }
 
@@ -127,7 +128,7 @@ func mutationBodies(items []*item) [][]byte {
 
 // finish sets the outcome of the item. It is called once, by the goroutine that packed or
 // dropped the item.
-func (it *item) finish(outcome lease.Outcome) {
+func (it *item) finish(outcome protocol.Outcome) {
 	if it.kind == itemWaiterAcquire {
 		it.poll.queues.setOutcome(it, outcome)
 		return
@@ -141,10 +142,10 @@ func (it *item) finish(outcome lease.Outcome) {
 
 // abandon returns the outcomes for a caller that stops waiting because of cause. It returns a copy,
 // because packed items can still complete.
-func (c *call) abandon(cause error) []lease.Outcome {
+func (c *call) abandon(cause error) []protocol.Outcome {
 	notProposedErr := fmt.Errorf("%w: request was not proposed: %w", lease.ErrUnavailable, cause)
 	unknownErr := fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, cause)
-	outcomes := make([]lease.Outcome, len(c.items))
+	outcomes := make([]protocol.Outcome, len(c.items))
 	for i := range c.items {
 		it := &c.items[i]
 		withdrawn := it.state.CompareAndSwap(waiting, dropped)
@@ -162,6 +163,6 @@ func (c *call) abandon(cause error) []lease.Outcome {
 
 func finishAll(items []*item, err error) {
 	for _, it := range items {
-		it.finish(lease.Outcome{Err: err})
+		it.finish(protocol.Outcome{Err: err})
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet/internal/failover"
 	"github.com/leasenode/leasenode/raftnet/internal/raftcompat"
@@ -39,7 +40,7 @@ type Config struct {
 	Abstain func() bool
 	// KeyQuotas returns the limits on the number of keys under each prefix. The leader retires (deletes) idle
 	// keys before a limit is reached. May be nil.
-	KeyQuotas func() []lease.PrefixQuota
+	KeyQuotas func() []protocol.PrefixQuota
 	// Committed returns an index that another member knows to be committed. The node does not campaign while
 	// its log ends before that index. Raft normally denies such a node the votes, but not if a quorum was
 	// restored from old copies of their disks. It must not block. May be nil.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
@@ -146,7 +147,7 @@ func TestProposeReturnsWithoutQuorum(t *testing.T) {
 		l := c.leader()
 		c.isolate(l)
 		began := time.Now()
-		outcomes, err := l.Propose(context.Background(), []lease.Mutation{acquire("k", "o", time.Second)})
+		outcomes, err := l.Propose(context.Background(), []protocol.Mutation{acquire("k", "o", time.Second)})
 		if err != nil || !errors.Is(outcomes[0].Err, lease.ErrOutcomeUnknown) {
 			t.Errorf("Propose() without a quorum = %v, %v; want the outcome ErrOutcomeUnknown", outcomes, err)
 		}
@@ -165,7 +166,7 @@ func TestStoppingCompletesPendingMutations(t *testing.T) {
 		errs := make(chan error, 20)
 		for i := range cap(errs) {
 			go func() {
-				outcomes, err := l.Propose(context.Background(), []lease.Mutation{acquire(fmt.Sprint(i), "o", time.Second)})
+				outcomes, err := l.Propose(context.Background(), []protocol.Mutation{acquire(fmt.Sprint(i), "o", time.Second)})
 				if err == nil {
 					err = outcomes[0].Err
 				}
@@ -202,7 +203,7 @@ func TestProposeDropsCanceledMutations(t *testing.T) {
 			key := fmt.Sprintf("k%d", i)
 			errs[key] = make(chan error, 1)
 			go func() {
-				outcomes, err := l.Propose(ctx, []lease.Mutation{acquire(key, "o", time.Hour)})
+				outcomes, err := l.Propose(ctx, []protocol.Mutation{acquire(key, "o", time.Hour)})
 				if err == nil {
 					err = outcomes[0].Err
 				}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -28,7 +29,7 @@ func (p *proposer) rejectIfDisputed(items []*item) []*item {
 		if it.body == nil { // no encoded mutation
 			ticks = append(ticks, it)
 		} else {
-			it.finish(lease.Outcome{Err: err})
+			it.finish(protocol.Outcome{Err: err})
 		}
 	}
 	return ticks

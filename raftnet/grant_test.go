@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -18,7 +19,7 @@ import (
 // l.log.hang blocks its disk, which keeps the granting entry in flight. waitqueue_harness_test.go has the helpers.
 
 // doInBackground proposes a mutation, and lets it get as far as it can. The channel receives its result.
-func (m *member) doInBackground(mutation lease.Mutation) <-chan error {
+func (m *member) doInBackground(mutation protocol.Mutation) <-chan error {
 	result := make(chan error, 1)
 	go func() {
 		_, err := m.do(mutation)
@@ -94,7 +95,7 @@ func TestGrantToCanceledCallIsReleased(t *testing.T) {
 		b.granted(t, "b", 3)
 		// Retrying the attempt does not acquire the key.
 		retry := lease.AcquireRequest{Key: "k", Owner: "a", TTL: heldTTL, RequestID: "a"}
-		if _, err := l.do(retry.Mutation()); lease.CodeOf(err) != lease.CodeLost {
+		if _, err := l.do(protocol.MutationOf(retry)); lease.CodeOf(err) != lease.CodeLost {
 			t.Errorf("retried acquire = %v, want a LostError", err)
 		}
 	})
@@ -108,7 +109,7 @@ func TestGrantVisibleToAnotherCallIsNotReleased(t *testing.T) {
 		"a plain acquire": func(l *member) waiting {
 			w := waiting{result: make(chan pollResult, 1)}
 			go func() {
-				result, err := l.do(lease.AcquireRequest{Key: "k", Owner: "a", TTL: heldTTL, RequestID: "a"}.Mutation())
+				result, err := l.do(protocol.MutationOf(lease.AcquireRequest{Key: "k", Owner: "a", TTL: heldTTL, RequestID: "a"}))
 				w.result <- pollResult{result, err}
 			}()
 			synctest.Wait()

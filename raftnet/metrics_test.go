@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -98,7 +99,7 @@ func TestMemoryIsMeasuredInBytes(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, _ *cluster, l *member, _ []*member) {
 		const attributeBytes = 4000
 		gauge := func(name string) float64 { return l.metric(t, name, "").GetGauge().GetValue() }
-		large := func(key string) lease.Mutation {
+		large := func(key string) protocol.Mutation {
 			m := acquire(key, "o", time.Hour)
 			m.Attributes = map[string]string{"a": strings.Repeat("x", attributeBytes)}
 			return m

@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/internal/protocol"
 )
 
 // Few large log entries are cheaper than many small ones. So while one entry is uncommitted, the leader proposes a
@@ -22,7 +22,7 @@ func TestSmallBatchIsNotPipelined(t *testing.T) {
 		n := 0
 		// propose starts a call with that many mutations, and waits until the leader has queued or proposed them.
 		propose := func(mutations int) {
-			var batch []lease.Mutation
+			var batch []protocol.Mutation
 			for range mutations {
 				n++
 				batch = append(batch, acquire(fmt.Sprint("k", n), "o", time.Minute))

@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -68,7 +69,7 @@ func (p *proposer) tick(ctx context.Context) error {
 }
 
 // propose queues the items of c, and waits for their outcomes.
-func (p *proposer) propose(ctx context.Context, c *call) ([]lease.Outcome, error) {
+func (p *proposer) propose(ctx context.Context, c *call) ([]protocol.Outcome, error) {
 	if len(c.items) == 0 {
 		return nil, nil
 	}
@@ -254,7 +255,7 @@ func rejectOtherTerms(items []*item, term uint64) []*item {
 	return slices.DeleteFunc(items, func(it *item) bool {
 		stale := it.call.term != anyTerm && it.call.term != term
 		if stale {
-			it.finish(lease.Outcome{Err: lease.ErrUnavailable})
+			it.finish(protocol.Outcome{Err: lease.ErrUnavailable})
 		}
 		return stale
 	})

@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -32,7 +33,7 @@ func (p *proposer) awaitEntry(number uint64, items []*item, future raft.ApplyFut
 
 	response := p.reportTraces(items, future.Response())
 	switch result := response.(type) {
-	case []lease.Outcome:
+	case []protocol.Outcome:
 		p.finishApplied(number, items, result)
 		return entryApplied
 	case *fsm.TermError: // the entry was built in one term but appended in another, so it had no effect
@@ -49,10 +50,10 @@ func (p *proposer) awaitEntry(number uint64, items []*item, future raft.ApplyFut
 //
 // It also informs the wait queues, in which clients wait for held keys. They cache the record of each such key, to know
 // when it becomes free.
-func (p *proposer) finishApplied(number uint64, items []*item, outcomes []lease.Outcome) {
+func (p *proposer) finishApplied(number uint64, items []*item, outcomes []protocol.Outcome) {
 	for i, it := range items {
 		if it.isTick() {
-			it.finish(lease.Outcome{})
+			it.finish(protocol.Outcome{})
 			continue
 		}
 		outcome := outcomes[0]
@@ -69,7 +70,7 @@ func (p *proposer) finishApplied(number uint64, items []*item, outcomes []lease.
 }
 
 // beginsWithHandoff reports whether the first of items has granted a waiter the key that the item before it released.
-func beginsWithHandoff(items []*item, outcomes []lease.Outcome) bool {
+func beginsWithHandoff(items []*item, outcomes []protocol.Outcome) bool {
 	if len(items) == 0 {
 		return false
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -31,7 +32,7 @@ func renewalLane(name string) laneName { return laneName{priority: priorityRenew
 func callOf(name laneName, items, size int) *call {
 	c := newCall(flow.With(context.Background(), name.flow), slices.Repeat([][]byte{make([]byte, size)}, items))
 	for i := range c.items {
-		c.items[i].mutation = &lease.Mutation{} // concerns no key
+		c.items[i].mutation = &protocol.Mutation{} // concerns no key
 	}
 	c.priority = name.priority
 	return c
@@ -103,8 +104,8 @@ func orderOf(t *testing.T, flows ...string) (order string) {
 	qs.now = func() time.Duration { return 0 }
 	qs.open(1)
 	for i, name := range flows {
-		m := lease.AcquireRequest{Key: "k", Owner: strconv.Itoa(i), TTL: time.Second}.Mutation()
-		request := lease.Poll{Mutation: m, Wait: time.Second, Waited: time.Duration(i) * time.Minute}
+		m := protocol.MutationOf(lease.AcquireRequest{Key: "k", Owner: strconv.Itoa(i), TTL: time.Second})
+		request := protocol.Poll{Mutation: m, Wait: time.Second, Waited: time.Duration(i) * time.Minute}
 		if _, err := qs.join(flow.With(t.Context(), name), request); err != nil {
 			t.Fatal(err)
 		}
@@ -147,7 +148,7 @@ func TestUndeliveredGrantIsReleasedBeforeLaterAcquires(t *testing.T) {
 func TestOvertakenAcquireKeepsItsWaitersGrant(t *testing.T) {
 	qs := newWaitQueues(t.Context(), newProposalQueue(1<<20), nil)
 	plain := callOf(normalLane("a"), 1, 20)
-	plain.items[0].mutation = &lease.Mutation{Op: lease.OpAcquire, Key: "k", Owner: "o", RequestID: "r"}
+	plain.items[0].mutation = &protocol.Mutation{Op: lease.OpAcquire, Key: "k", Owner: "o", RequestID: "r"}
 	_ = qs.proposals.add(plain)
 	w := &waiter{
 		name:     waiterName{"o", "r"},
@@ -198,23 +199,23 @@ func TestWaiterIsForgottenWhenItsGrantOvertakesItsQueuedItem(t *testing.T) {
 	qs.clusterNow = func() (lease.Instant, bool) { return 0, true }
 	qs.open(1)
 	ctx, endCalls := context.WithCancel(flow.With(t.Context(), "a"))
-	m := lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Second, RequestID: "r"}.Mutation()
+	m := protocol.MutationOf(lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Second, RequestID: "r"})
 	// The waiter sends two requests. The items that follow the first keep the second out of the next entry.
 	for range 2 {
-		if _, err := qs.join(ctx, lease.Poll{Mutation: m, Wait: time.Second}); err != nil {
+		if _, err := qs.join(ctx, protocol.Poll{Mutation: m, Wait: time.Second}); err != nil {
 			t.Fatal(err)
 		}
 		_ = qs.proposals.add(callOf(normalLane("a"), 2*maxEntryItems, 20))
 	}
 	release := callOf(normalLane("b"), 1, 20)
-	release.items[0].mutation = &lease.Mutation{Op: lease.OpRelease, Key: "k"}
+	release.items[0].mutation = &protocol.Mutation{Op: lease.OpRelease, Key: "k"}
 	_ = qs.enqueue(release)
 	// Play the state machine: only the acquire that plan inserts after the release succeeds.
 	for _, it := range qs.plan(qs.takeBatch(fsm.MaxEntryBytes)) {
 		if it.cause == causeRelease {
-			it.finish(lease.Outcome{})
+			it.finish(protocol.Outcome{})
 		} else {
-			it.finish(lease.Outcome{Err: &lease.HeldError{}})
+			it.finish(protocol.Outcome{Err: &lease.HeldError{}})
 		}
 	}
 	endCalls()
@@ -254,7 +255,7 @@ func TestDetachmentsOvertakeTheirFlowsBacklog(t *testing.T) {
 	for _, p := range []priority{priorityNormal, priorityRenewal} {
 		backlog := callOf(laneName{priority: p}, 2*maxEntryItems, 1)
 		detachments := callOf(laneName{}, keys, 1)
-		new(Node).classify(detachments, slices.Repeat([]lease.Mutation{{Op: lease.OpDetach}}, keys))
+		new(Node).classify(detachments, slices.Repeat([]protocol.Mutation{{Op: protocol.OpDetach}}, keys))
 		require.Equal(t, keys, nextEntry(t, backlog, detachments)[1], "behind a backlog of priority %d", p)
 	}
 }
@@ -288,7 +289,7 @@ func TestReleaseThatOvertakesCarryOverServesFirstWaiter(t *testing.T) {
 	p.carryOver = p.nextItems()[1:] // as if only the waiter's first acquire had fit into the entry
 
 	release := callOf(laneName{priority: priorityRenewal}, 1, 1)
-	release.items[0].mutation = &lease.Mutation{Op: lease.OpRelease, Key: "k", Owner: "holder"}
+	release.items[0].mutation = &protocol.Mutation{Op: lease.OpRelease, Key: "k", Owner: "holder"}
 	require.NoError(t, w.queues.enqueue(release))
 	var owners []string
 	for _, it := range p.nextItems() {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -22,7 +23,7 @@ import (
 //
 // When ctx is done, mutations that are not yet in an entry are dropped. Those that are in an entry may still be
 // committed, so their outcome is [lease.ErrOutcomeUnknown].
-func (n *Node) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
+func (n *Node) Propose(ctx context.Context, mutations []protocol.Mutation) ([]protocol.Outcome, error) {
 	bodies := make([][]byte, len(mutations))
 	for i, m := range mutations {
 		if i == 0 || m.Op != mutations[i-1].Op { // one check covers a run of the same operation
@@ -58,7 +59,7 @@ func (n *Node) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease
 // ReleaseTo commits the release m. In the same entry, it grants the key to the owner named recipient, ahead of other
 // waiters. If recipient is not waiting for the key, it releases nothing, and returns a [*lease.NotWaitingError].
 // Otherwise it returns what [Node.Propose] does for one mutation.
-func (n *Node) ReleaseTo(ctx context.Context, m lease.Mutation, recipient string) (lease.Result, error) {
+func (n *Node) ReleaseTo(ctx context.Context, m protocol.Mutation, recipient string) (lease.Result, error) {
 	c := newCall(ctx, [][]byte{fsm.EncodeMutation(m)})
 	c.items[0].mutation = &m
 	c.items[0].to = recipient

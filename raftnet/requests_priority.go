@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -14,23 +15,23 @@ import (
 // other call keeps the normal priority.
 //
 // classify also sets the TTL of such a call, by which admission control judges its delay.
-func (n *Node) classify(c *call, mutations []lease.Mutation) {
+func (n *Node) classify(c *call, mutations []protocol.Mutation) {
 	c.arrived = flow.Arrival(c.ctx)
 	others, last := mutations[:len(mutations)-1], mutations[len(mutations)-1]
 	switch {
 	case allHaveOp(mutations, lease.OpRenew):
 		c.priority = priorityRenewal
 		c.ttl = last.TTL
-	case last.Op == lease.OpOpenSession && len(others) == 0:
+	case last.Op == protocol.OpOpenSession && len(others) == 0:
 		c.priority = priorityRenewal
 		c.onSession = true
 		c.ttl = last.TTL
-	case allHaveOp(mutations, lease.OpDetach):
+	case allHaveOp(mutations, protocol.OpDetach):
 		// The renewal of a session waits for this call: the leader first detaches the keys that the holder is no
 		// longer permitted to use.
 		c.priority = priorityRenewal
 		c.onSession = true
-	case last.Op == lease.OpRenewSession && allHaveOp(others, lease.OpRelease):
+	case last.Op == protocol.OpRenewSession && allHaveOp(others, lease.OpRelease):
 		// A holder can send releases along with the renewal of its session.
 		s, known := n.cfg.FSM.Session(last.Session)
 		c.priority = priorityRenewal
@@ -44,12 +45,12 @@ func (n *Node) classify(c *call, mutations []lease.Mutation) {
 
 // weigh returns how many requests the mutations count as for admission control, and how many of those will recur. A
 // renewal that attaches its lease to a session is the last one of that lease.
-func weigh(mutations []lease.Mutation) (requests, recurring int) {
+func weigh(mutations []protocol.Mutation) (requests, recurring int) {
 	for i := range mutations {
 		switch m := &mutations[i]; {
-		case m.Op == lease.OpOpenSession:
+		case m.Op == protocol.OpOpenSession:
 			recurring += openWeight
-		case m.Op == lease.OpRenewSession, m.Op == lease.OpRenew && m.Session == 0:
+		case m.Op == protocol.OpRenewSession, m.Op == lease.OpRenew && m.Session == 0:
 			recurring++
 		default:
 			requests++
@@ -59,7 +60,7 @@ func weigh(mutations []lease.Mutation) (requests, recurring int) {
 }
 
 // refusedAttachments counts the renewals that have succeeded without attaching their lease to the session they name.
-func refusedAttachments(mutations []lease.Mutation, outcomes []lease.Outcome) (refused int) {
+func refusedAttachments(mutations []protocol.Mutation, outcomes []protocol.Outcome) (refused int) {
 	for i := range outcomes {
 		m, o := &mutations[i], &outcomes[i]
 		if m.Op == lease.OpRenew && m.Session != 0 && o.Err == nil && o.Result.Record.Session != m.Session {
@@ -69,8 +70,8 @@ func refusedAttachments(mutations []lease.Mutation, outcomes []lease.Outcome) (r
 	return refused
 }
 
-func allHaveOp(mutations []lease.Mutation, op lease.Op) bool {
-	return !slices.ContainsFunc(mutations, func(m lease.Mutation) bool { return m.Op != op })
+func allHaveOp(mutations []protocol.Mutation, op lease.Op) bool {
+	return !slices.ContainsFunc(mutations, func(m protocol.Mutation) bool { return m.Op != op })
 }
 
 // A log entry costs far more than one renewal in it. So the renewal of a session can "linger": it waits in the queue

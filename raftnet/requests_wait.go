@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -27,7 +28,7 @@ import (
 //
 // When ctx is done, the attempt leaves the queue immediately, unless it has another poll or this one was
 // replaced. A grant that races with the cancellation is released.
-func (n *Node) Wait(ctx context.Context, lp lease.Poll) (lease.Result, error) {
+func (n *Node) Wait(ctx context.Context, lp protocol.Poll) (lease.Result, error) {
 	if !n.IsLeader() {
 		return lease.Result{}, n.notLeader()
 	}
@@ -55,7 +56,7 @@ func (n *Node) Wait(ctx context.Context, lp lease.Poll) (lease.Result, error) {
 //
 // pollExpired() asks the queue to end the poll. The loop still waits for p.done after that, because the acquire may
 // already have been proposed, and may yet be granted.
-func (n *Node) awaitPoll(ctx context.Context, p *poll, quorumLost <-chan struct{}) lease.Outcome {
+func (n *Node) awaitPoll(ctx context.Context, p *poll, quorumLost <-chan struct{}) protocol.Outcome {
 	timer := time.NewTimer(waitWithin(ctx, p.maxWait))
 	defer timer.Stop()
 
@@ -64,7 +65,7 @@ func (n *Node) awaitPoll(ctx context.Context, p *poll, quorumLost <-chan struct{
 		select {
 		case <-p.done:
 			if _, held := errors.AsType[*lease.HeldError](p.outcome.Err); held && !hasQuorum {
-				return lease.Outcome{Err: n.monitor.noQuorum()} // "held" may be stale if there is a new leader
+				return protocol.Outcome{Err: n.monitor.noQuorum()} // "held" may be stale if there is a new leader
 			}
 			return p.outcome
 		case <-quorumLost:

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -30,7 +31,7 @@ const (
 // makes the final decision, because a key may be used again after it is chosen.
 type retirer struct {
 	*replica
-	propose func(context.Context, []lease.Mutation) ([]lease.Outcome, error) // [Node.Propose]
+	propose func(context.Context, []protocol.Mutation) ([]protocol.Outcome, error) // [Node.Propose]
 	// clockAdvanced is signaled when a test clock has moved.
 	clockAdvanced chan struct{}
 	// nextAgeScan is when retireByAge is next due, on the monotonic clock. 0 means immediately.
@@ -151,7 +152,7 @@ func (r *retirer) scan(q query.Idle, visit func(query.IdleView) error) error {
 // retireKeys proposes retiring keys. It fails if the proposal may not have been committed. That the state
 // machine rejects a key, for example because it is in use again, is no error.
 func (r *retirer) retireKeys(keys []string) error {
-	outcomes, err := r.propose(r.ctx, lease.RetireRequest{Keys: keys, Mode: lease.RetireIdle}.Mutations())
+	outcomes, err := r.propose(r.ctx, protocol.RetireMutations(lease.RetireRequest{Keys: keys, Mode: protocol.RetireIdle}))
 	for _, o := range outcomes {
 		if o.Err == nil && o.Result.Changed {
 			r.cfg.Metrics.retired.Inc()

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
@@ -33,7 +34,7 @@ func TestIdleKeysAreRetired(t *testing.T) {
 		for _, key := range []string{"idle", "floor", "used", "held"} {
 			l.mustDo(t, acquire(key, "o", time.Minute))
 		}
-		l.mustDo(t, lease.ForgetRequest{Key: "floor", Owner: "o", Epoch: 1}.Mutation())
+		l.mustDo(t, protocol.MutationOf(lease.ForgetRequest{Key: "floor", Owner: "o", Epoch: 1}))
 		permanent := acquire("permanent", "o", time.Minute)
 		permanent.Attributes = map[string]string{lease.PermanentAttribute: "true"}
 		l.mustDo(t, permanent)
@@ -60,12 +61,12 @@ func TestIdleKeysAreRetired(t *testing.T) {
 }
 
 // orderFunc returns an acquire of the key "orders/..." with the given ID. The tests call such a key an order.
-type orderFunc func(id int, ttl time.Duration) lease.Mutation
+type orderFunc func(id int, ttl time.Duration) protocol.Mutation
 
 // withKeyLimit runs test on a cluster that has room for limit orders. It does so twice: with the setting max-keys as
 // the limit, and with a quota for the prefix "orders/".
 func withKeyLimit(t *testing.T, limit uint64, test func(t *testing.T, l *member, order orderFunc)) {
-	for name, quota := range map[string]*lease.PrefixQuota{"max-keys": nil, "quota": {Prefix: "orders/", Keys: limit}} {
+	for name, quota := range map[string]*protocol.PrefixQuota{"max-keys": nil, "quota": {Prefix: "orders/", Keys: limit}} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				// Idle keys that sort before and after the quota's prefix. They must survive.
@@ -77,7 +78,7 @@ func withKeyLimit(t *testing.T, limit uint64, test func(t *testing.T, l *member,
 						c.Settings.MaxKeys = limit
 						return
 					}
-					c.KeyQuotas = func() []lease.PrefixQuota { return []lease.PrefixQuota{*quota} }
+					c.KeyQuotas = func() []protocol.PrefixQuota { return []protocol.PrefixQuota{*quota} }
 					outside = []string{"a", "z"}
 				})
 				defer c.close()
@@ -85,7 +86,7 @@ func withKeyLimit(t *testing.T, limit uint64, test func(t *testing.T, l *member,
 				for _, key := range outside {
 					l.mustDo(t, acquire(key, "o", lease.MinTTL))
 				}
-				test(t, l, func(id int, ttl time.Duration) lease.Mutation {
+				test(t, l, func(id int, ttl time.Duration) protocol.Mutation {
 					m := acquire(orderKey(id), "o", ttl)
 					m.Quota = quota
 					m.RequestID = fmt.Sprintf("request-%020d", id)
@@ -111,7 +112,7 @@ func TestRetirementSustainsSingleUseKeys(t *testing.T) {
 		for id := range 400 {
 			r := l.mustDo(t, order(id, time.Second)).Record
 			if id%2 == 0 { // the others expire
-				l.mustDo(t, lease.ReleaseRequest{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch}.Mutation())
+				l.mustDo(t, protocol.MutationOf(lease.ReleaseRequest{Key: r.Key, Owner: r.Owner, Epoch: r.Epoch}))
 			}
 			time.Sleep(time.Second)
 		}
@@ -124,7 +125,7 @@ func TestRetirementTakesKeysThatWereFreeLongest(t *testing.T) {
 	withKeyLimit(t, 100, func(t *testing.T, l *member, order orderFunc) {
 		l.mustDo(t, order(0, time.Hour))
 		l.mustDo(t, order(1, time.Second))
-		l.mustDo(t, lease.ForgetRequest{Key: orderKey(1), Owner: "o", Epoch: 1}.Mutation())
+		l.mustDo(t, protocol.MutationOf(lease.ForgetRequest{Key: orderKey(1), Owner: "o", Epoch: 1}))
 		for id := 2; id < 75; id++ {
 			l.mustDo(t, order(id, time.Duration(id)*time.Second))
 		}
@@ -165,7 +166,7 @@ func TestRetirementKeepsEstablishedKeysInAFlood(t *testing.T) {
 // reported as lost instead of being granted again. Then the leader retires down to 65% of the limit: 7 of 20 go.
 func TestRetirementWaitsForRetries(t *testing.T) {
 	withKeyLimit(t, 20, func(t *testing.T, l *member, order orderFunc) {
-		var burst []lease.Mutation
+		var burst []protocol.Mutation
 		for id := range 20 {
 			m := order(id, time.Second)
 			m.Quota = nil // the state machine has not counted the prefix, as after a restart
@@ -218,15 +219,15 @@ func TestWaitersAndOperators(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, _ *cluster, l *member) {
 		first := l.poll("first", longPoll, noPriorWait)
 		second := l.poll("second", longPoll, noPriorWait)
-		retire := lease.RetireRequest{Keys: []string{"k"}, Mode: lease.RetireFree}.Mutations()[0]
+		retire := protocol.RetireMutations(lease.RetireRequest{Keys: []string{"k"}, Mode: lease.RetireFree})[0]
 		if _, err := l.do(retire); lease.CodeOf(err) != lease.CodeKeyInUse {
 			t.Errorf("retire with waiters = %v, want CodeKeyInUse", err)
 		}
 		evict := lease.EvictRequest{Key: "k", Epoch: 1, Mode: lease.EvictAtEnd}
-		l.mustDo(t, evict.Mutation())
+		l.mustDo(t, protocol.MutationOf(evict))
 		first.pending(t, "first, after an eviction at expiry")
 		evict.Mode = lease.EvictNow
-		l.mustDo(t, evict.Mutation())
+		l.mustDo(t, protocol.MutationOf(evict))
 		first.granted(t, "first", 2)
 		second.pending(t, "second")
 		second.cancel()
@@ -241,7 +242,7 @@ func TestWaitersAndOperators(t *testing.T) {
 // 150 s. Order 0 must still exist before that time, and be retired after it.
 func TestRetirementRarelyScansHeldKeys(t *testing.T) {
 	withKeyLimit(t, 3000, func(t *testing.T, l *member, order orderFunc) {
-		orders := []lease.Mutation{order(0, time.Second)}
+		orders := []protocol.Mutation{order(0, time.Second)}
 		for id := 1; id < 3000; id++ {
 			orders = append(orders, order(id, time.Hour))
 		}

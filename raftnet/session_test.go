@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -18,24 +19,24 @@ import (
 const sessionTTL = 10 * time.Second
 
 // openSession opens a session of "holder", and returns the mutation that renews it.
-func (m *member) openSession(t *testing.T) lease.Mutation {
+func (m *member) openSession(t *testing.T) protocol.Mutation {
 	t.Helper()
-	open := lease.OpenSessionRequest{Owner: "holder", TTL: sessionTTL}.Mutation()
-	outcomes, err := m.Propose(t.Context(), []lease.Mutation{open})
+	open := protocol.MutationOf(lease.OpenSessionRequest{Owner: "holder", TTL: sessionTTL})
+	outcomes, err := m.Propose(t.Context(), []protocol.Mutation{open})
 	require.NoError(t, err)
 	require.NoError(t, outcomes[0].Err)
-	return lease.RenewSessionRequest{Session: outcomes[0].Session.Session.ID, Owner: "holder"}.Mutation()
+	return protocol.MutationOf(lease.RenewSessionRequest{Session: outcomes[0].Session.Session.ID, Owner: "holder"})
 }
 
 // attach returns the renewal that attaches the lease of "holder" on k to a session.
-func attach(session lease.SessionID) lease.Mutation {
-	return lease.RenewRequest{Key: "k", Owner: "holder", Epoch: 1, TTL: sessionTTL, Session: session}.Mutation()
+func attach(session lease.SessionID) protocol.Mutation {
+	return protocol.MutationOf(lease.RenewRequest{Key: "k", Owner: "holder", Epoch: 1, TTL: sessionTTL, Session: session})
 }
 
 // 100 renewals arrive within 3 s. Each may linger for 400 ms, so together they need only 8 entries.
 func TestSessionRenewalsShareEntries(t *testing.T) {
 	withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
-		var renewals []lease.Mutation
+		var renewals []protocol.Mutation
 		for range 100 {
 			time.Sleep(30 * time.Millisecond)
 			renewals = append(renewals, l.openSession(t))
@@ -62,7 +63,7 @@ func TestSessionRenewalLingersOnlyOnSchedule(t *testing.T) {
 		time.Sleep(time.Second)
 		renewal := l.openSession(t)
 		// latencyAfter sleeps for pause, renews the session, and returns how long the renewal took.
-		latencyAfter := func(pause time.Duration, releases ...lease.Mutation) time.Duration {
+		latencyAfter := func(pause time.Duration, releases ...protocol.Mutation) time.Duration {
 			time.Sleep(pause)
 			began := time.Now()
 			outcomes, err := l.Propose(t.Context(), append(releases, renewal))

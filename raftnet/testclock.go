@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -78,7 +79,7 @@ func (n *Node) moveClock(l *leadership, to lease.Instant) {
 // withFrozenClock returns l with a frozen clock, rounded up to the millisecond precision of the wire format
 // so that clients can compute exact instants.
 func (l *leadership) withFrozenClock() *leadership {
-	whole := lease.InstantFromMillis(l.base.Millis())
+	whole := protocol.InstantFromMillis(l.base.Millis())
 	if whole < l.base {
 		whole = whole.Add(time.Millisecond)
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
@@ -105,7 +106,7 @@ func TestAdvanceClockSurvivesFailover(t *testing.T) {
 			if now := c.leader(l).mustDo(t, acquire("k2", "a", lease.MinTTL)).Now; now != start.Add(offset) {
 				t.Errorf("clock advanced by %v, want %v", now.Sub(start), offset)
 			}
-			c.leader(l).mustDo(t, lease.ReleaseRequest{Key: "k2", Owner: "a", Epoch: c.leader(l).epoch(t, "k2")}.Mutation())
+			c.leader(l).mustDo(t, protocol.MutationOf(lease.ReleaseRequest{Key: "k2", Owner: "a", Epoch: c.leader(l).epoch(t, "k2")}))
 		}
 	})
 }

@@ -5,7 +5,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/internal/protocol"
 )
 
 // EntryTimes holds the times of a log entry on the leader that proposed it. They are wall-clock
@@ -23,7 +23,7 @@ type EntryTimes struct {
 // timedOutcomes is the state machine's response to an entry, with its times. raft returns it
 // only to the proposer, so the times are neither in the log nor in the state.
 type timedOutcomes struct {
-	outcomes []lease.Outcome
+	outcomes []protocol.Outcome
 	times    EntryTimes
 }
 
@@ -38,7 +38,7 @@ func (f tracedFSM) ApplyBatch(logs []*raft.Log) []any {
 	results := f.timedFSM.ApplyBatch(logs)
 	applied := time.Now()
 	for i, result := range results {
-		if outcomes, ok := result.([]lease.Outcome); ok {
+		if outcomes, ok := result.([]protocol.Outcome); ok {
 			times := EntryTimes{
 				Index:     logs[i].Index,
 				Mutations: len(outcomes),

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/mutants"
 	"github.com/leasenode/leasenode/lease"
@@ -32,7 +33,7 @@ func TestUnsupportedOperationIsRejected(t *testing.T) {
 		if _, ok := errors.AsType[*lease.NotSupportedError](err); !ok {
 			t.Fatalf("Restore(newer version) = %v, want a NotSupportedError", err)
 		}
-		mutations := []lease.Mutation{{Op: math.MaxInt8, Key: "k"}}
+		mutations := []protocol.Mutation{{Op: math.MaxInt8, Key: "k"}}
 		_, err = l.Propose(t.Context(), mutations)
 		if _, ok := errors.AsType[*lease.NotSupportedError](err); !ok {
 			t.Errorf("Propose(unknown operation) on the leader = %v, want a NotSupportedError", err)

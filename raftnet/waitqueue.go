@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -151,13 +152,13 @@ func (qs *waitQueues) dropLocked(w *waiter, err error) {
 		if p.hasAcquireInFlight() {
 			p.state = pollClosing // it completes when its acquire has an outcome
 		} else {
-			qs.respondLocked(p, lease.Outcome{Err: err})
+			qs.respondLocked(p, protocol.Outcome{Err: err})
 		}
 	}
 }
 
 // join adds a poll. The caller must wait for it, or end it with pollExpired or pollCanceled.
-func (qs *waitQueues) join(ctx context.Context, request lease.Poll) (*poll, error) {
+func (qs *waitQueues) join(ctx context.Context, request protocol.Poll) (*poll, error) {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
 	if qs.term == notLeading {
@@ -201,7 +202,7 @@ func (w *waiter) parkIfIdle() {
 }
 
 // waiterForLocked returns the waiter to which a poll belongs, and creates it if necessary. flowName names the client.
-func (qs *waitQueues) waiterForLocked(flowName string, request lease.Poll) (*waiter, error) {
+func (qs *waitQueues) waiterForLocked(flowName string, request protocol.Poll) (*waiter, error) {
 	m := request.Mutation
 	q := qs.keys[m.Key]
 	name := waiterName{m.Owner, m.RequestID}
@@ -233,7 +234,7 @@ func (qs *waitQueues) waiterForLocked(flowName string, request lease.Poll) (*wai
 
 // waitingSince returns when the client of a poll began to wait, which decides its position. The time that it has waited
 // elsewhere counts, for example at a previous leader.
-func (qs *waitQueues) waitingSince(request lease.Poll) time.Duration {
+func (qs *waitQueues) waitingSince(request protocol.Poll) time.Duration {
 	return qs.now() - request.Waited
 }
 

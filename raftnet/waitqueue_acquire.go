@@ -3,7 +3,7 @@ package raftnet
 import (
 	"time"
 
-	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/internal/protocol"
 )
 
 // A "waiter" is a client that waits in line for a held key. It sends a series of requests, called "polls". To give it
@@ -35,7 +35,7 @@ func (qs *waitQueues) queueAcquireIfNeededLocked(w *waiter) {
 		if err == nil {
 			return
 		}
-		qs.respondLocked(p, lease.Outcome{Err: err})
+		qs.respondLocked(p, protocol.Outcome{Err: err})
 		if len(w.polls) == 0 {
 			qs.leaveLineLocked(w)
 			qs.deleteIfDoneLocked(w)

@@ -1,6 +1,9 @@
 package raftnet
 
-import "github.com/leasenode/leasenode/lease"
+import (
+	"github.com/leasenode/leasenode/internal/protocol"
+	"github.com/leasenode/leasenode/lease"
+)
 
 // This file hands a key to the first of its waiters, the clients that wait in line for it.
 //
@@ -85,7 +88,7 @@ func (pl planner) appendItem(planned []*item, it *item) []*item {
 // is dropped if its poll has returned meanwhile.
 func (pl planner) appendWaiterAcquire(planned []*item, acquire *item) []*item {
 	if acquire.poll.state == pollCompleted {
-		pl.queues.setOutcomeLocked(acquire, lease.Outcome{Err: lease.ErrUnavailable}) // nobody sees this error
+		pl.queues.setOutcomeLocked(acquire, protocol.Outcome{Err: lease.ErrUnavailable}) // nobody sees this error
 		return planned
 	}
 	return pl.appendMutation(planned, acquire)
@@ -103,7 +106,7 @@ func (pl planner) appendMutation(planned []*item, it *item) []*item {
 
 	switch {
 	case m.Op == lease.OpRetire:
-		it.finish(lease.Outcome{Err: &lease.InUseError{Key: m.Key, Problem: "it has waiters"}})
+		it.finish(protocol.Outcome{Err: &lease.InUseError{Key: m.Key, Problem: "it has waiters"}})
 		return planned
 	case m.Op == lease.OpAcquire:
 		return pl.appendAcquire(planned, it)
@@ -187,7 +190,7 @@ func (pl planner) appendNamedRelease(planned []*item, release *item) []*item {
 		next = q.firstPoll(release.to)
 	}
 	if next == nil {
-		release.finish(lease.Outcome{Err: &lease.NotWaitingError{Key: key, Owner: release.to}})
+		release.finish(protocol.Outcome{Err: &lease.NotWaitingError{Key: key, Owner: release.to}})
 		return planned
 	}
 
@@ -238,7 +241,7 @@ func (qs *waitQueues) replan(items []*item) []*item {
 
 // isStaleRelease reports whether the local state shows that m is not for the current lease. Such a release is a retry
 // or is late, and cannot name the next owner.
-func (qs *waitQueues) isStaleRelease(m *lease.Mutation) bool {
+func (qs *waitQueues) isStaleRelease(m *protocol.Mutation) bool {
 	view, err := qs.readKey(m.Key)
 	if err != nil {
 		return false // the state machine checks the release in any case

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
@@ -47,9 +48,9 @@ type waiting struct {
 func (m *member) poll(owner string, wait, waited time.Duration) waiting {
 	ctx, cancel := context.WithCancel(context.Background())
 	w := waiting{result: make(chan pollResult, 1), cancel: cancel}
-	mutation := lease.AcquireRequest{Key: "k", Owner: owner, TTL: heldTTL, RequestID: owner}.Mutation()
+	mutation := protocol.MutationOf(lease.AcquireRequest{Key: "k", Owner: owner, TTL: heldTTL, RequestID: owner})
 	go func() {
-		result, err := m.Wait(ctx, lease.Poll{Mutation: mutation, Wait: wait, Waited: waited})
+		result, err := m.Wait(ctx, protocol.Poll{Mutation: mutation, Wait: wait, Waited: waited})
 		w.result <- pollResult{result, err}
 	}()
 	synctest.Wait()
@@ -88,8 +89,8 @@ func (w waiting) wantPosition(t *testing.T, who string, position int) {
 }
 
 // release returns the release of k by its owner at that epoch.
-func release(owner string, epoch uint64) lease.Mutation {
-	return lease.ReleaseRequest{Key: "k", Owner: owner, Epoch: epoch}.Mutation()
+func release(owner string, epoch uint64) protocol.Mutation {
+	return protocol.MutationOf(lease.ReleaseRequest{Key: "k", Owner: owner, Epoch: epoch})
 }
 
 // history returns what happened to k, as log index, operation, owner and epoch: "7 acquire a 1".
@@ -117,7 +118,7 @@ func withHeldKey(t *testing.T, n int, test func(t *testing.T, c *cluster, l *mem
 	})
 }
 
-func (m *member) mustDo(t *testing.T, mutation lease.Mutation) lease.Result {
+func (m *member) mustDo(t *testing.T, mutation protocol.Mutation) lease.Result {
 	t.Helper()
 	result, err := m.do(mutation)
 	if err != nil {

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -186,7 +187,7 @@ func (w *queueSim) step(t *rapid.T) {
 	case "acquireWithoutWait": // with the request ID of the client's attempt
 		w.propose(w.acquire(c), "")
 	case "acquireByOther": // an owner that is not in the queue
-		w.propose(lease.AcquireRequest{Key: "k", Owner: "plain", TTL: simTTL}.Mutation(), "")
+		w.propose(protocol.MutationOf(lease.AcquireRequest{Key: "k", Owner: "plain", TTL: simTTL}), "")
 	case "changeTerm": // an election, before which some entries commit
 		w.changeTerm(rapid.IntRange(0, len(w.entries)).Draw(t, "committed"))
 	}
@@ -260,7 +261,7 @@ func (w *queueSim) checkUnknownGrantIsReleased() {
 // has it. w.grants then has the order of the grants.
 func (w *queueSim) grantToAll(t *rapid.T) {
 	// An unrelated owner tries to take the key. The clients begin their attempts 5 ms apart, which fixes their order.
-	w.propose(lease.AcquireRequest{Key: "k", Owner: "plain", TTL: simTTL}.Mutation(), "")
+	w.propose(protocol.MutationOf(lease.AcquireRequest{Key: "k", Owner: "plain", TTL: simTTL}), "")
 	for _, c := range w.clients {
 		w.newAttempt(c)
 		w.advance(5 * time.Millisecond) // longer than a poll takes to arrive

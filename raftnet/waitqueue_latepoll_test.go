@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -271,7 +272,7 @@ func TestReplacedPollAcquiresFreeKey(t *testing.T) {
 		if !one.Changed || two.Changed {
 			t.Errorf("Changed = %v, %v; want true, false", one.Changed, two.Changed)
 		}
-		if _, err := l.Propose(context.Background(), []lease.Mutation{release("a", 2)}); err != nil {
+		if _, err := l.Propose(context.Background(), []protocol.Mutation{release("a", 2)}); err != nil {
 			t.Fatal(err)
 		}
 	})

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -40,13 +41,13 @@ func (c *waiterCounts) reset() {
 
 // checkLimitsLocked returns a [*lease.ExhaustedError] unless the flow named from may add a waiter for the
 // request lp.
-func (qs *waitQueues) checkLimitsLocked(from string, lp lease.Poll) error {
+func (qs *waitQueues) checkLimitsLocked(from string, lp protocol.Poll) error {
 	own := qs.counts.byFlow[from]
 	q := qs.keys[lp.Mutation.Key]
 	// A flow gets half of what the other flows leave free, rounded up, so that some is left for the next flow.
 	// Of 100,000 waiters, the first flow can have 50,000, and the second then 25,000.
 	others := int(qs.counts.total.Load()) - own
-	share := (lease.MaxWaiters - others + 1) / 2
+	share := (protocol.MaxWaiters - others + 1) / 2
 	switch {
 	case lp.WaiterQuota > 0 && own >= lp.WaiterQuota:
 		return &lease.ExhaustedError{
@@ -61,10 +62,10 @@ func (qs *waitQueues) checkLimitsLocked(from string, lp lease.Poll) error {
 			Limit:      uint64(share),
 			RetryAfter: waiterRetryDelay,
 		}
-	case q != nil && len(q.waiters) >= lease.MaxWaitersPerKey:
+	case q != nil && len(q.waiters) >= protocol.MaxWaitersPerKey:
 		return &lease.ExhaustedError{
 			Resource:   "waiters for one key",
-			Limit:      lease.MaxWaitersPerKey,
+			Limit:      protocol.MaxWaitersPerKey,
 			Key:        q.key,
 			RetryAfter: waiterRetryDelay,
 		}

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -19,9 +20,9 @@ func TestWaiterLimitsPerFlow(t *testing.T) {
 		t.Helper()
 		for i := range want + 1 {
 			key := from + strconv.Itoa(i/100) // "a0", "a1" and so on, to stay below the limit for one key
-			m := lease.Mutation{Key: key, RequestID: strconv.Itoa(i)}
-			_, err := qs.waiterForLocked(from, lease.Poll{Mutation: m, WaiterQuota: quota})
-			rejected := lease.RetryAfter(err) > 0
+			m := protocol.Mutation{Key: key, RequestID: strconv.Itoa(i)}
+			_, err := qs.waiterForLocked(from, protocol.Poll{Mutation: m, WaiterQuota: quota})
+			rejected := protocol.RetryAfter(err) > 0
 			beyondLimit := i == want
 			if rejected != beyondLimit {
 				t.Fatalf("waiterForLocked(waiter %d of flow %s, limit %d) = %v, want a rejection only beyond the limit",
@@ -30,8 +31,8 @@ func TestWaiterLimitsPerFlow(t *testing.T) {
 		}
 	}
 	const noQuota = 0
-	fill("a", noQuota, lease.MaxWaiters/2)
-	fill("b", noQuota, lease.MaxWaiters/4)
+	fill("a", noQuota, protocol.MaxWaiters/2)
+	fill("b", noQuota, protocol.MaxWaiters/4)
 
 	// "c" has a quota of 3. Lowering it to 1 does not remove the waiters that it already has.
 	fill("c", 3, 3)

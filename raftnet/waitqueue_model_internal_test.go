@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -66,7 +67,7 @@ type simEntry struct {
 	items     []*item       // its mutations
 	stamp     lease.Instant // the cluster clock when it was appended
 	at        time.Duration // the real time of the stamp
-	outcomes  []lease.Outcome
+	outcomes  []protocol.Outcome
 	committed bool // if so, it has its outcomes
 }
 
@@ -146,8 +147,8 @@ func (w *queueSim) newAttempt(c *simClient) {
 	c.holding = 0
 }
 
-func (w *queueSim) acquire(c *simClient) lease.Mutation {
-	return lease.AcquireRequest{Key: "k", Owner: c.name, TTL: simTTL, RequestID: c.id}.Mutation()
+func (w *queueSim) acquire(c *simClient) protocol.Mutation {
+	return protocol.MutationOf(lease.AcquireRequest{Key: "k", Owner: c.name, TTL: simTTL, RequestID: c.id})
 }
 
 // send creates a poll, which is in transit until deliver is called. The leader orders an attempt's polls by waited, so
@@ -161,8 +162,8 @@ func (w *queueSim) send(c *simClient) *simPoll {
 
 // deliver makes a poll arrive at the leader.
 func (w *queueSim) deliver(call *simPoll) {
-	m := lease.AcquireRequest{Key: "k", Owner: call.client.name, TTL: simTTL, RequestID: call.id}.Mutation()
-	p, err := w.queues.join(call.ctx, lease.Poll{Mutation: m, Wait: simWait, Waited: call.waited})
+	m := protocol.MutationOf(lease.AcquireRequest{Key: "k", Owner: call.client.name, TTL: simTTL, RequestID: call.id})
+	p, err := w.queues.join(call.ctx, protocol.Poll{Mutation: m, Wait: simWait, Waited: call.waited})
 	if err != nil {
 		w.t.Fatalf("join: %v", err)
 	}
@@ -201,7 +202,7 @@ func (w *queueSim) advance(d time.Duration) {
 }
 
 // propose queues a mutation as [Node.Propose] does, or [Node.ReleaseTo] if to is not empty.
-func (w *queueSim) propose(m lease.Mutation, to string) {
+func (w *queueSim) propose(m protocol.Mutation, to string) {
 	c := newCall(context.Background(), [][]byte{fsm.EncodeMutation(m)})
 	c.items[0].mutation = &m
 	c.items[0].to = to
@@ -215,7 +216,7 @@ func (w *queueSim) propose(m lease.Mutation, to string) {
 
 // release releases the lease of c.
 func (w *queueSim) release(c *simClient, to string) {
-	w.propose(lease.ReleaseRequest{Key: "k", Owner: c.name, Epoch: c.holding}.Mutation(), to)
+	w.propose(protocol.MutationOf(lease.ReleaseRequest{Key: "k", Owner: c.name, Epoch: c.holding}), to)
 	w.leases = slices.DeleteFunc(w.leases, func(b simLease) bool { return b.epoch == c.holding })
 	w.newAttempt(c)
 }
@@ -259,7 +260,7 @@ func (w *queueSim) finishEntry(e *simEntry) {
 	w.entries = slices.DeleteFunc(w.entries, func(o *simEntry) bool { return o == e })
 	for i, it := range e.items {
 		if !e.committed {
-			it.finish(lease.Outcome{Err: lease.ErrOutcomeUnknown})
+			it.finish(protocol.Outcome{Err: lease.ErrOutcomeUnknown})
 			continue
 		}
 		w.queues.updateRecord(e.number, it.mutation, e.outcomes[i])
@@ -269,7 +270,7 @@ func (w *queueSim) finishEntry(e *simEntry) {
 }
 
 // apply models the state machine for acquires and releases.
-func (w *queueSim) apply(m *lease.Mutation, e *simEntry) lease.Outcome {
+func (w *queueSim) apply(m *protocol.Mutation, e *simEntry) protocol.Outcome {
 	state := &w.state
 	expired := state.record.ExpiredAt(e.stamp)
 	result := lease.Result{Record: state.record, Now: e.stamp, Remaining: state.record.RemainingAt(e.stamp)}
@@ -277,24 +278,24 @@ func (w *queueSim) apply(m *lease.Mutation, e *simEntry) lease.Outcome {
 	if m.Op == lease.OpRelease {
 		switch {
 		case state.record.Owner != m.Owner || state.record.Epoch != m.Epoch:
-			return lease.Outcome{Err: &lease.LostError{Record: state.record, Remaining: result.Remaining}}
+			return protocol.Outcome{Err: &lease.LostError{Record: state.record, Remaining: result.Remaining}}
 		case expired: // nothing is left to release
-			return lease.Outcome{Result: result}
+			return protocol.Outcome{Result: result}
 		}
 		w.end(state.record.Epoch, e.at)
 		state.record.LeaseUntil = e.stamp
-		return lease.Outcome{Result: lease.Result{Record: state.record, Now: e.stamp, Changed: true}}
+		return protocol.Outcome{Result: lease.Result{Record: state.record, Now: e.stamp, Changed: true}}
 	}
 
 	// m is an acquire.
 	repeatsLatestGrant := m.RequestID != "" && m.RequestID == state.id
 	switch {
 	case repeatsLatestGrant && !expired: // a retry, which changes nothing
-		return lease.Outcome{Result: result}
+		return protocol.Outcome{Result: result}
 	case state.granted[m.RequestID]: // the retry of an acquire whose lease has ended
-		return lease.Outcome{Err: &lease.LostError{Record: state.record, Remaining: result.Remaining}}
+		return protocol.Outcome{Err: &lease.LostError{Record: state.record, Remaining: result.Remaining}}
 	case !expired:
-		return lease.Outcome{Err: &lease.HeldError{Record: state.record, Remaining: result.Remaining}}
+		return protocol.Outcome{Err: &lease.HeldError{Record: state.record, Remaining: result.Remaining}}
 	}
 	w.end(state.record.Epoch, e.at)
 	state.record = lease.Record{Key: "k", Owner: m.Owner, Epoch: state.record.Epoch + 1, LeaseUntil: e.stamp.Add(m.TTL)}
@@ -302,7 +303,7 @@ func (w *queueSim) apply(m *lease.Mutation, e *simEntry) lease.Outcome {
 	// An acquire without a request ID can never be recognized as a retry.
 	state.granted[state.id] = state.id != ""
 	w.grants = append(w.grants, m.Owner)
-	return lease.Outcome{Result: lease.Result{Record: state.record, Now: e.stamp, Remaining: m.TTL, Changed: true}}
+	return protocol.Outcome{Result: lease.Result{Record: state.record, Now: e.stamp, Remaining: m.TTL, Changed: true}}
 }
 
 // end records when the lease of an epoch ended, if it had not ended before.
@@ -322,7 +323,7 @@ func (w *queueSim) changeTerm(committed int) {
 	w.proposals.failAll(lease.ErrUnavailable)
 	for _, e := range slices.Clone(w.entries) {
 		for i := range e.outcomes {
-			e.outcomes[i] = lease.Outcome{Err: lease.ErrOutcomeUnknown}
+			e.outcomes[i] = protocol.Outcome{Err: lease.ErrOutcomeUnknown}
 		}
 		w.finishEntry(e)
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -17,13 +18,13 @@ import (
 //	other error  returns the error                leaves the line, unless the error is transient
 
 // setOutcome handles the outcome of an item that belongs to a poll.
-func (qs *waitQueues) setOutcome(it *item, outcome lease.Outcome) {
+func (qs *waitQueues) setOutcome(it *item, outcome protocol.Outcome) {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
 	qs.setOutcomeLocked(it, outcome)
 }
 
-func (qs *waitQueues) setOutcomeLocked(it *item, outcome lease.Outcome) {
+func (qs *waitQueues) setOutcomeLocked(it *item, outcome protocol.Outcome) {
 	p := it.poll
 	w := p.waiter
 	p.acquireEnded()
@@ -62,7 +63,7 @@ func (qs *waitQueues) handleStillHeldLocked(p *poll) {
 }
 
 // handleFailureLocked handles an acquire that has failed for any other reason.
-func (qs *waitQueues) handleFailureLocked(p *poll, outcome lease.Outcome) {
+func (qs *waitQueues) handleFailureLocked(p *poll, outcome protocol.Outcome) {
 	qs.respondLocked(p, outcome)
 	code := lease.CodeOf(outcome.Err)
 	transient := code == lease.CodeUnavailable || code == lease.CodeOutcomeUnknown
@@ -76,7 +77,7 @@ func (qs *waitQueues) handleFailureLocked(p *poll, outcome lease.Outcome) {
 // The grant goes only to the poll for which the acquire was proposed, even if the waiter has a newer one. Suppose that
 // the acquire is proposed at 5 s with a TTL of 10 s, so that the lease expires at 15 s. A client counts the TTL from
 // when it sent its poll. If a poll from 6 s returned the grant, the client would rely on it until 16 s.
-func (qs *waitQueues) deliverGrantLocked(it *item, outcome lease.Outcome) {
+func (qs *waitQueues) deliverGrantLocked(it *item, outcome protocol.Outcome) {
 	p := it.poll
 	w := p.waiter
 	qs.leaveLineLocked(w)
@@ -97,7 +98,7 @@ func (qs *waitQueues) deliverGrantLocked(it *item, outcome lease.Outcome) {
 		// retry claims it first; see waitqueue_undelivered.go.
 		w.delivery.missed = &outcome.Result.Record
 		if p.state != pollCompleted {
-			qs.respondLocked(p, lease.Outcome{Err: fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, context.Cause(p.ctx))})
+			qs.respondLocked(p, protocol.Outcome{Err: fmt.Errorf("%w: %w", lease.ErrOutcomeUnknown, context.Cause(p.ctx))})
 		}
 	}
 }

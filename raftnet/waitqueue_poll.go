@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -38,15 +39,15 @@ type poll struct {
 	queues   *waitQueues
 	waiter   *waiter
 	ctx      context.Context
-	mutation lease.Mutation // the acquire
-	body     []byte         // mutation, encoded for the log
-	maxWait  time.Duration  // how long this poll may stay open
-	waited   time.Duration  // how long the waiter had waited when the poll was sent
-	inFlight int            // how many of its acquires have no outcome yet; each release of the key can add one
+	mutation protocol.Mutation // the acquire
+	body     []byte            // mutation, encoded for the log
+	maxWait  time.Duration     // how long this poll may stay open
+	waited   time.Duration     // how long the waiter had waited when the poll was sent
+	inFlight int               // how many of its acquires have no outcome yet; each release of the key can add one
 	// queuedItem is the item that [waitQueues.queueAcquireLocked] queued for this poll; nil if there was none.
 	queuedItem *item
 	state      pollState
-	outcome    lease.Outcome // set before done is closed
+	outcome    protocol.Outcome // set before done is closed
 	done       chan struct{}
 }
 
@@ -109,7 +110,7 @@ func (qs *waitQueues) replaceLocked(old *poll) {
 
 // respondLocked completes p. If that was the waiter's last poll, the waiter becomes "absent": it retains its position
 // for another p.maxWait, to give the client time for its next poll.
-func (qs *waitQueues) respondLocked(p *poll, outcome lease.Outcome) {
+func (qs *waitQueues) respondLocked(p *poll, outcome protocol.Outcome) {
 	// Withdraw any queued acquire now. The proposal queue would later drop it without an outcome, and the inFlight
 	// counts would never return to 0.
 	qs.withdrawLocked(p)
@@ -131,10 +132,10 @@ func (qs *waitQueues) respondLocked(p *poll, outcome lease.Outcome) {
 
 // heldOutcomeLocked returns the outcome of a poll that ends without a grant: a [*lease.HeldError] with the current
 // lease and the waiter's position or, if no record of the key is cached, [lease.ErrUnavailable].
-func (qs *waitQueues) heldOutcomeLocked(w *waiter) lease.Outcome {
+func (qs *waitQueues) heldOutcomeLocked(w *waiter) protocol.Outcome {
 	q := w.queue
 	if w.isDropped() || !q.hasRecord() {
-		return lease.Outcome{Err: fmt.Errorf("wait expired before the acquire was attempted: %w", lease.ErrUnavailable)}
+		return protocol.Outcome{Err: fmt.Errorf("wait expired before the acquire was attempted: %w", lease.ErrUnavailable)}
 	}
 	qs.refreshLocked(q) // a session may have extended the cached lease
 	held := &lease.HeldError{Record: q.record}
@@ -144,7 +145,7 @@ func (qs *waitQueues) heldOutcomeLocked(w *waiter) lease.Outcome {
 	if at, inLine := q.find(w); inLine {
 		held.QueuePosition = at + 1
 	}
-	return lease.Outcome{Err: held}
+	return protocol.Outcome{Err: held}
 }
 
 // pollExpired is called when the time of p is up. It responds "held", unless an acquire of p is in flight.
@@ -165,7 +166,7 @@ func (qs *waitQueues) pollExpired(p *poll) {
 
 // pollCanceled completes p after its call is canceled, and returns its outcome. The waiter leaves
 // the line unless it has another poll.
-func (qs *waitQueues) pollCanceled(p *poll, cause error) lease.Outcome {
+func (qs *waitQueues) pollCanceled(p *poll, cause error) protocol.Outcome {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
 	if p.state == pollCompleted {
@@ -180,7 +181,7 @@ func (qs *waitQueues) pollCanceled(p *poll, cause error) lease.Outcome {
 
 	w := p.waiter
 	isOnlyPoll := len(w.polls) == 1 && w.polls[0] == p
-	qs.respondLocked(p, lease.Outcome{Err: fmt.Errorf("%w: %w", err, cause)})
+	qs.respondLocked(p, protocol.Outcome{Err: fmt.Errorf("%w: %w", err, cause)})
 	if isOnlyPoll {
 		qs.leaveLineLocked(w)
 	}

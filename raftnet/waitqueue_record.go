@@ -3,6 +3,7 @@ package raftnet
 import (
 	"errors"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -11,7 +12,7 @@ import (
 
 // updateRecord caches the record in the outcome of m, if the key has a queue. number counts the log entries that this
 // node has proposed. Outcomes can arrive out of order, so an outcome is ignored if the cache is from a later entry.
-func (qs *waitQueues) updateRecord(number uint64, m *lease.Mutation, outcome lease.Outcome) {
+func (qs *waitQueues) updateRecord(number uint64, m *protocol.Mutation, outcome protocol.Outcome) {
 	record := outcome.Result.Record
 	var held *lease.HeldError
 	var lost *lease.LostError

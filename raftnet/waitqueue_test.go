@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -114,7 +115,7 @@ func TestRenewalKeepsWaitersWaiting(t *testing.T) {
 		time.Sleep(heldTTL - 5*time.Second)
 		a := l.poll("a", longPoll, noPriorWait)
 		before := l.fsm.AppliedIndex()
-		l.mustDo(t, lease.RenewRequest{Key: "k", Owner: "holder", Epoch: 1, TTL: heldTTL}.Mutation())
+		l.mustDo(t, protocol.MutationOf(lease.RenewRequest{Key: "k", Owner: "holder", Epoch: 1, TTL: heldTTL}))
 		a.wantPosition(t, "a", 1)
 		if used := l.fsm.AppliedIndex() - before; used > 11 { // the renewal, and a tick a second
 			t.Errorf("renewal and wait took %d entries, want at most 11", used)
@@ -125,15 +126,15 @@ func TestRenewalKeepsWaitersWaiting(t *testing.T) {
 func TestWaitReportsAttributesAfterRenewal(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, _ *cluster, l *member) {
 		l.mustDo(t, release("holder", 1))
-		l.mustDo(t, lease.AcquireRequest{
+		l.mustDo(t, protocol.MutationOf(lease.AcquireRequest{
 			Key:        "k",
 			Owner:      "holder",
 			TTL:        heldTTL,
 			Attributes: map[string]string{"addr": "x"},
-		}.Mutation())
+		}))
 		standby := l.poll("standby", 2*time.Second, noPriorWait)
 		time.Sleep(time.Second)
-		l.mustDo(t, lease.RenewRequest{Key: "k", Owner: "holder", Epoch: 2, TTL: heldTTL}.Mutation())
+		l.mustDo(t, protocol.MutationOf(lease.RenewRequest{Key: "k", Owner: "holder", Epoch: 2, TTL: heldTTL}))
 		held, ok := errors.AsType[*lease.HeldError]((<-standby.result).err)
 		if !ok || held.Record.Attributes["addr"] != "x" {
 			t.Errorf("Wait() = %#v, want a HeldError with the attribute addr", held)
@@ -168,8 +169,8 @@ func TestPlainAcquireDoesNotOvertake(t *testing.T) {
 		a := l.poll("a", longPoll, noPriorWait)
 		b := l.poll("b", longPoll, noPriorWait)
 		resume := l.log.hang() // mutations that come now are packed into one entry
-		outcomes := make(chan []lease.Outcome, 3)
-		propose := func(ms ...lease.Mutation) {
+		outcomes := make(chan []protocol.Outcome, 3)
+		propose := func(ms ...protocol.Mutation) {
 			go func() {
 				got, err := l.Propose(context.Background(), ms)
 				if err != nil {
@@ -185,7 +186,7 @@ func TestPlainAcquireDoesNotOvertake(t *testing.T) {
 		}
 		propose(acquire("k", "early", heldTTL), release("holder", 1), acquire("k", "late", heldTTL))
 		resume()
-		var batchOutcomes []lease.Outcome
+		var batchOutcomes []protocol.Outcome
 		for range 3 {
 			if got := <-outcomes; len(got) > 1 {
 				batchOutcomes = got
@@ -257,7 +258,7 @@ func TestWaitQueuesEndWithTheLeadership(t *testing.T) {
 		a.granted(t, "a", 2)
 		b.pending(t, "b")
 		b.cancel()
-		_, err := l.Wait(context.Background(), lease.Poll{Mutation: acquire("k", "x", heldTTL), Wait: time.Second})
+		_, err := l.Wait(context.Background(), protocol.Poll{Mutation: acquire("k", "x", heldTTL), Wait: time.Second})
 		if !errors.Is(err, lease.ErrUnavailable) {
 			t.Errorf("Wait() on the old leader = %v, want ErrUnavailable", err)
 		}
@@ -307,11 +308,11 @@ func TestTooManyWaiters(t *testing.T) {
 	withHeldKey(t, 1, func(t *testing.T, c *cluster, l *member) {
 		ctx, cancel := context.WithCancel(context.Background())
 		defer cancel()
-		for i := range lease.MaxWaitersPerKey {
+		for i := range protocol.MaxWaitersPerKey {
 			owner := fmt.Sprint(i)
 			go func() {
-				_, _ = l.Wait(ctx, lease.Poll{
-					Mutation: lease.AcquireRequest{Key: "k", Owner: owner, TTL: heldTTL, RequestID: owner}.Mutation(),
+				_, _ = l.Wait(ctx, protocol.Poll{
+					Mutation: protocol.MutationOf(lease.AcquireRequest{Key: "k", Owner: owner, TTL: heldTTL, RequestID: owner}),
 					Wait:     10 * time.Second,
 				})
 			}()
@@ -319,7 +320,7 @@ func TestTooManyWaiters(t *testing.T) {
 		synctest.Wait()
 		got := <-l.poll("one more", longPoll, noPriorWait).result
 		exhausted, ok := errors.AsType[*lease.ExhaustedError](got.err)
-		if !ok || exhausted.Limit != lease.MaxWaitersPerKey || exhausted.Key != "k" {
+		if !ok || exhausted.Limit != protocol.MaxWaitersPerKey || exhausted.Key != "k" {
 			t.Errorf("Wait() beyond the limit = %v, want an ExhaustedError for k with MaxWaitersPerKey", got.err)
 		}
 		cancel()
@@ -338,15 +339,15 @@ func TestEntryWithWaitersIsNotTooLarge(t *testing.T) {
 		l := c.leader()
 		const n = 300
 		large := map[string]string{"v": strings.Repeat("0", 4000)}
-		var releases []lease.Mutation
+		var releases []protocol.Mutation
 		granted := make(chan error, n)
 		for i := range n {
 			key := fmt.Sprint("k", i)
 			l.mustDo(t, acquire(key, "holder", heldTTL))
-			releases = append(releases, lease.ReleaseRequest{Key: key, Owner: "holder", Epoch: 1}.Mutation())
-			m := lease.AcquireRequest{Key: key, Owner: "w", TTL: heldTTL, RequestID: key, Attributes: large}.Mutation()
+			releases = append(releases, protocol.MutationOf(lease.ReleaseRequest{Key: key, Owner: "holder", Epoch: 1}))
+			m := protocol.MutationOf(lease.AcquireRequest{Key: key, Owner: "w", TTL: heldTTL, RequestID: key, Attributes: large})
 			go func() {
-				_, err := l.Wait(context.Background(), lease.Poll{Mutation: m, Wait: 10 * time.Second})
+				_, err := l.Wait(context.Background(), protocol.Poll{Mutation: m, Wait: 10 * time.Second})
 				granted <- err
 			}()
 		}
@@ -371,11 +372,11 @@ func TestEntryWithWaitersIsNotTooLarge(t *testing.T) {
 func TestPollIsParkedAfterItsAcquireIsApplied(t *testing.T) {
 	withHeldKey(t, 3, func(t *testing.T, _ *cluster, l *member) {
 		want := l.fsm.AppliedIndex() + 1
-		m := lease.AcquireRequest{Key: "k", Owner: "a", TTL: heldTTL, RequestID: "a"}.Mutation()
+		m := protocol.MutationOf(lease.AcquireRequest{Key: "k", Owner: "a", TTL: heldTTL, RequestID: "a"})
 		for i := range 2 {
 			var parkedAt atomic.Uint64
 			ctx := flow.OnPark(t.Context(), func() { parkedAt.CompareAndSwap(0, l.fsm.AppliedIndex()) })
-			_, err := l.Wait(ctx, lease.Poll{Mutation: m, Wait: 100 * time.Millisecond, Waited: time.Minute})
+			_, err := l.Wait(ctx, protocol.Poll{Mutation: m, Wait: 100 * time.Millisecond, Waited: time.Minute})
 			if got := parkedAt.Load(); got < want {
 				t.Errorf("poll %d was parked at index %d, want %d: %v", i, got, want, err)
 			}

@@ -2,6 +2,7 @@ package raftnet
 
 import (
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -39,7 +40,7 @@ func (d grantDelivery) isUndelivered() bool {
 
 // releaseUndeliveredLocked queues the release of a grant that no call has received.
 func (qs *waitQueues) releaseUndeliveredLocked(grant *lease.Record) {
-	m := lease.Mutation{Op: lease.OpRelease, Key: grant.Key, Owner: grant.Owner, Epoch: grant.Epoch}
+	m := protocol.Mutation{Op: lease.OpRelease, Key: grant.Key, Owner: grant.Owner, Epoch: grant.Epoch}
 	c := newCall(qs.nodeCtx, [][]byte{fsm.EncodeMutation(m)})
 	c.items[0].mutation = &m
 	c.priority = priorityFirst

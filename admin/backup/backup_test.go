@@ -16,6 +16,7 @@ import (
 
 	"github.com/leasenode/leasenode/admin/backup"
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -32,8 +33,8 @@ func sampleBackupWith(t *testing.T, info fsm.BackupInfo) []byte {
 	t.Helper()
 	c := newCluster(t)
 	c.apply(fsm.EncodeBatch(fsm.Stamp{Term: 1}, [][]byte{
-		fsm.EncodeMutation(lease.AcquireRequest{Key: "a", Owner: "x", TTL: time.Hour}.Mutation()),
-		fsm.EncodeMutation(lease.AcquireRequest{Key: "b", Owner: "x", TTL: time.Second}.Mutation()),
+		fsm.EncodeMutation(protocol.MutationOf(lease.AcquireRequest{Key: "a", Owner: "x", TTL: time.Hour})),
+		fsm.EncodeMutation(protocol.MutationOf(lease.AcquireRequest{Key: "b", Owner: "x", TTL: time.Second})),
 	}))
 	return c.save(info)
 }

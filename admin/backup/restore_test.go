@@ -10,6 +10,7 @@ import (
 
 	"github.com/leasenode/leasenode/admin/backup"
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -96,7 +97,7 @@ func TestRestoreJumpsAboveSessionIDs(t *testing.T) {
 	const jump = 1 << 60 // ahead of the clock
 	c := newCluster(t)
 	path := filepath.Join(t.TempDir(), "backup")
-	open := fsm.EncodeMutation(lease.OpenSessionRequest{Owner: "x", TTL: time.Hour}.Mutation())
+	open := fsm.EncodeMutation(protocol.MutationOf(lease.OpenSessionRequest{Owner: "x", TTL: time.Hour}))
 	c.apply(fsm.EncodeBatch(fsm.Stamp{Term: 1}, [][]byte{open, open}))
 	s, err := backup.Save(path, writeBytes(c.save(fsm.BackupInfo{ClusterID: "c", Created: startTime})))
 	require.NoError(t, err)

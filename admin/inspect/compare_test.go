@@ -18,6 +18,7 @@ import (
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -114,7 +115,7 @@ func (s clusterFixture) withEntry(t *testing.T, termDelta uint64, encode func(te
 // acquireBy returns a function that encodes a log entry in which owner acquires a new key.
 func acquireBy(owner string) func(term uint64) []byte {
 	return func(term uint64) []byte {
-		mutation := lease.AcquireRequest{Key: "another", Owner: owner, TTL: time.Minute}.Mutation()
+		mutation := protocol.MutationOf(lease.AcquireRequest{Key: "another", Owner: owner, TTL: time.Minute})
 		return fsm.EncodeBatch(fsm.Stamp{Term: term, Wall: time.Unix(1, 0)}, [][]byte{fsm.EncodeMutation(mutation)})
 	}
 }

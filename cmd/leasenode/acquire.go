@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasenode/leasenode/internal/base/quote"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -89,7 +90,7 @@ func (q *acquireCall) run(ctx context.Context) error {
 	if q.wait < 0 {
 		return usagef("--wait must not be negative, got %v", q.wait)
 	}
-	if err := q.req.Mutation().Validate(); err != nil {
+	if err := protocol.MutationOf(q.req).Validate(); err != nil {
 		return err
 	}
 	if q.req.RequestID == "" {
@@ -155,7 +156,7 @@ func (e *interruptedError) Unwrap() error { return e.err }
 // share a request ID, so a retry recovers a grant whose response was lost.
 func (q *acquireCall) acquire(ctx context.Context, c clusterClient) (lease.Result, error) {
 	deadline := time.Now().Add(q.wait)
-	q.req.OnAttempt = lease.WaitObserver(func(held lease.HeldError) {
+	q.req.OnAttempt = protocol.WaitObserver(func(held lease.HeldError) {
 		q.app.notice("waiting: %q is %s", held.Record.Key, queuePosition(held))
 	})
 	var err error
@@ -163,7 +164,7 @@ func (q *acquireCall) acquire(ctx context.Context, c clusterClient) (lease.Resul
 		result, attemptErr := q.attempt(ctx, c, time.Until(deadline))
 		// If an earlier attempt may have been granted, and this one does not settle that, the outcome stays
 		// unknown.
-		err = lease.KeepUnknown(err, attemptErr)
+		err = protocol.KeepUnknown(err, attemptErr)
 		if err == nil {
 			return result, nil
 		}

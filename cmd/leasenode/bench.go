@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -116,7 +117,7 @@ func (p *benchPlan) validate() error {
 		p.duration = 0
 	}
 	// Check --ttl by validating a sample request.
-	return lease.AcquireRequest{Key: "k", Owner: benchOwner, TTL: p.ttl}.Mutation().Validate()
+	return protocol.MutationOf(lease.AcquireRequest{Key: "k", Owner: benchOwner, TTL: p.ttl}).Validate()
 }
 
 type benchJSON struct {

@@ -15,7 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasenode/leasenode/internal/base/certs"
-	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/internal/protocol"
 )
 
 func (a *app) certCommand() *cobra.Command {
@@ -75,7 +75,7 @@ func (a *app) certNodeCommand(dir *string) *cobra.Command {
 		Example: "  leasenode cert node n1 10.0.0.1 n1.example.com",
 		Args:    arguments{what: "NODE and a HOST", min: 2}.check,
 		RunE: a.action(func(_ context.Context, args []string) error {
-			if err := lease.ValidateMemberID(args[0]); err != nil {
+			if err := protocol.ValidateMemberID(args[0]); err != nil {
 				return err
 			}
 			return a.issue(*dir, certs.Request{Name: args[0], Hosts: args[1:]})

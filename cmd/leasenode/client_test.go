@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -59,7 +60,7 @@ func TestJSONOutput(t *testing.T) {
 // twoOfThree returns the status of a cluster in which n1 and n2 are healthy, n3 is down, and no leader is known.
 func twoOfThree() client.Status {
 	return client.Status{
-		ClusterID: "c1", Term: 7, DigestIndex: 11, Now: lease.InstantFromMillis(5), Keys: 3, MaxKeys: 20, Sessions: 2,
+		ClusterID: "c1", Term: 7, DigestIndex: 11, Now: protocol.InstantFromMillis(5), Keys: 3, MaxKeys: 20, Sessions: 2,
 		Digests: map[string]string{"n1": "aa", "n2": "aa"},
 		Members: []client.Member{
 			{ID: "n1", PeerAddr: "h:1", APIAddr: "h:2", Role: "follower", Healthy: true, AppliedIndex: 12},

@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/devcluster"
 	"github.com/leasenode/leasenode/internal/base/parentpipe"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
 )
@@ -65,7 +66,7 @@ type clockJSON struct {
 func (a *app) moveClock(ctx context.Context, dir string, args []string, toMS int64) (lease.Instant, error) {
 	timeout := a.timeoutOr(devcluster.AdvanceTimeout)
 	if len(args) == 0 {
-		return devcluster.AdvanceTo(ctx, dir, lease.InstantFromMillis(toMS), timeout)
+		return devcluster.AdvanceTo(ctx, dir, protocol.InstantFromMillis(toMS), timeout)
 	}
 	by, err := time.ParseDuration(args[0])
 	if err != nil {

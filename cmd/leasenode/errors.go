@@ -9,6 +9,7 @@ import (
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/devcluster"
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/supervisor"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/tenant"
 	"github.com/leasenode/leasenode/node"
@@ -232,7 +233,7 @@ func failureOf(err error, message string) failureJSON {
 	f := failureJSON{
 		Reason:       string(lease.CodeOf(err)),
 		Message:      message,
-		RetryAfterMs: lease.RetryAfter(err).Milliseconds(),
+		RetryAfterMs: protocol.RetryAfter(err).Milliseconds(),
 	}
 	if f.Reason == "" {
 		f.Reason = reasonFailed

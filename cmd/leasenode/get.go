@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasenode/leasenode/internal/base/quote"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -48,7 +49,7 @@ func (r *readFlags) consistency() lease.Consistency {
 }
 
 func (a *app) get(ctx context.Context, req lease.GetRequest) error {
-	if err := lease.ValidateKey(req.Key); err != nil {
+	if err := protocol.ValidateKey(req.Key); err != nil {
 		return err
 	}
 	return a.withCluster(func(c clusterClient) error {

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasenode/leasenode/internal/base/quote"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -52,7 +53,7 @@ an RFC 3339 timestamp. It reads the whole history and filters by wall clock time
 		if len(args) > 0 {
 			req.Key = args[0]
 		}
-		if err := req.Validate(); err != nil {
+		if err := protocol.ValidateHistory(req); err != nil {
 			return err
 		}
 

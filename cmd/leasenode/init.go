@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasenode/leasenode/admin/backup"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -133,7 +134,7 @@ func (a *app) prepareRestore(file string, options backup.Options) (*backup.Resto
 		return backup.Prepare(file, options)
 	}
 	if a.clusterID != "" {
-		if err := lease.ValidateClusterID(a.clusterID); err != nil {
+		if err := protocol.ValidateClusterID(a.clusterID); err != nil {
 			return nil, err
 		}
 	}

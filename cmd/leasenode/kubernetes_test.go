@@ -23,6 +23,7 @@ import (
 	"github.com/leasenode/leasenode/admin/backup"
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/kube"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -64,7 +65,7 @@ func (f *fakeRelease) change(what string) error {
 
 func (f *fakeRelease) Init(_ context.Context, req lease.InitRequest) (lease.InitResult, error) {
 	if req.DryRun {
-		return lease.InitResult{ClusterID: "new"}, req.Validate()
+		return lease.InitResult{ClusterID: "new"}, protocol.ValidateInit(req)
 	}
 	return lease.InitResult{}, f.change(fmt.Sprintf("init %s restore=%t", req.ExpectedID, req.AwaitRestore))
 }

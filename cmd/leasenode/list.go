@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasenode/leasenode/internal/base/quote"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -95,20 +96,20 @@ func (a *app) listPage(ctx context.Context, c clusterClient, req lease.ListReque
 	defer cancel()
 	for {
 		page, err := c.List(ctx, req)
-		if req.PageToken == "" || lease.RetryAfter(err) == 0 {
+		if req.PageToken == "" || protocol.RetryAfter(err) == 0 {
 			return page, err
 		}
 		select {
 		case <-ctx.Done():
 			return page, err
-		case <-time.After(lease.RetryAfter(err)):
+		case <-time.After(protocol.RetryAfter(err)):
 		}
 	}
 }
 
 // list prints keys: at most limit of them, or all for 0.
 func (a *app) list(ctx context.Context, keys keySelection, limit int) error {
-	if err := lease.ValidatePrefix(keys.Prefix); err != nil {
+	if err := protocol.ValidatePrefix(keys.Prefix); err != nil {
 		return err
 	}
 	result := listJSON{Leases: []recordJSON{}}

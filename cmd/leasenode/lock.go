@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/supervisor"
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -176,7 +177,7 @@ func (r *lockCall) run(ctx context.Context) error {
 		return usagef("--wait must not be negative, got %v", r.wait)
 	}
 	request := lease.AcquireRequest{Key: r.key, Owner: r.owner, TTL: r.ttl}
-	if err := request.Mutation().Validate(); err != nil {
+	if err := protocol.MutationOf(request).Validate(); err != nil {
 		return err
 	}
 	if err := supervisor.CheckExecutable(r.command[0]); err != nil {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/supervisor"
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -96,7 +97,7 @@ func (r *lockCall) finalError(waitErr, retryErr error) error {
 		// this process's own lease. Reporting "held" would make --skip-if-held skip a job that nobody runs.
 		return waitErr
 	}
-	return lease.KeepUnknown(waitErr, retryErr)
+	return protocol.KeepUnknown(waitErr, retryErr)
 }
 
 // mayBeHeldBySelf reports whether err says that the key is held, possibly by this process.
@@ -127,7 +128,7 @@ func isWorthWaiting(err error) bool {
 	case lease.CodeHeld, lease.CodeRestoring, lease.CodeLost:
 		return true
 	default:
-		return lease.RetryAfter(err) != 0
+		return protocol.RetryAfter(err) != 0
 	}
 }
 

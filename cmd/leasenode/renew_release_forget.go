@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/base/quote"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -141,7 +142,7 @@ and the exit code is 4.`,
 
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		req := lease.ReleaseRequest{Key: args[0], Owner: mine.owner, Epoch: mine.epoch, To: to}
-		if err := req.Validate(); err != nil {
+		if err := protocol.ValidateRelease(req); err != nil {
 			return err
 		}
 		if !stopped {
@@ -235,15 +236,15 @@ func (a *app) forget(ctx context.Context, key string, mine ownership) error {
 
 // mutation bundles a request of type R with the functions that send it and print its result. send is a method
 // expression, such as clusterClient.Renew.
-type mutation[R interface{ Mutation() lease.Mutation }] struct {
+type mutation[R interface{ Mutation() protocol.Mutation }] struct {
 	req   R
 	send  func(clusterClient, context.Context, R) (lease.Result, error)
 	print func(io.Writer, lease.Result)
 }
 
 // mutate sends m and prints its result.
-func mutate[R interface{ Mutation() lease.Mutation }](ctx context.Context, a *app, m mutation[R]) error {
-	if err := m.req.Mutation().Validate(); err != nil {
+func mutate[R interface{ Mutation() protocol.Mutation }](ctx context.Context, a *app, m mutation[R]) error {
+	if err := protocol.MutationOf(m.req).Validate(); err != nil {
 		return err
 	}
 	return a.withCluster(func(c clusterClient) error {

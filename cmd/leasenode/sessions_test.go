@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -15,21 +16,21 @@ import (
 func TestSessionsListsEveryPage(t *testing.T) {
 	i := invocation{cluster: fakeCluster{sessions: map[lease.SessionID]lease.SessionsPage{
 		0: {
-			Now:  lease.InstantFromMillis(1000),
+			Now:  protocol.InstantFromMillis(1000),
 			Next: 4,
 			Sessions: []lease.Session{
-				{ID: 4, Owner: "a", TTL: 10 * time.Second, Until: lease.InstantFromMillis(8500), Leases: 300},
+				{ID: 4, Owner: "a", TTL: 10 * time.Second, Until: protocol.InstantFromMillis(8500), Leases: 300},
 			},
 		},
 		4: {
-			Now: lease.InstantFromMillis(2000),
+			Now: protocol.InstantFromMillis(2000),
 			Sessions: []lease.Session{
 				{
 					ID:       9,
 					Owner:    "b\u202e",
 					Identity: "c\u202e",
 					TTL:      5 * time.Second,
-					Until:    lease.InstantFromMillis(3000),
+					Until:    protocol.InstantFromMillis(3000),
 				},
 			},
 		},

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasenode/leasenode/internal/base/quote"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -43,7 +44,7 @@ type waiterJSON struct {
 
 func (a *app) waiters(ctx context.Context, key string) error {
 	req := lease.WaitersRequest{Key: key, PageSize: lease.MaxPageSize}
-	if err := req.Validate(); err != nil {
+	if err := protocol.ValidateWaiters(req); err != nil {
 		return err
 	}
 	result := waitersJSON{Key: key, Waiters: []waiterJSON{}}

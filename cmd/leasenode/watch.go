@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -71,7 +72,7 @@ const watchOutageDelay = 7 * time.Second
 
 // watch prints updates until ctx ends, which is not a failure.
 func (a *app) watch(ctx context.Context, req lease.WatchRequest) error {
-	if err := req.Validate(); err != nil {
+	if err := protocol.ValidateWatch(req); err != nil {
 		return err
 	}
 	return a.withCluster(func(c clusterClient) error {

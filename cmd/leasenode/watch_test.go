@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -52,13 +53,13 @@ func fakeUpdates() []lease.WatchUpdate {
 		return lease.Event{
 			Kind:  kind,
 			Index: index,
-			At:    lease.InstantFromMillis(5),
+			At:    protocol.InstantFromMillis(5),
 			Wall:  time.Date(2030, 1, 2, 3, 4, 5, 678_000_000, time.UTC),
 			Record: lease.Record{
 				Key:              "k",
 				Owner:            "an owner",
 				Epoch:            3,
-				LeaseUntil:       lease.InstantFromMillis(7),
+				LeaseUntil:       protocol.InstantFromMillis(7),
 				ForgottenAtEpoch: 2,
 				Attributes:       map[string]string{"a": "b"},
 			},
@@ -68,18 +69,18 @@ func fakeUpdates() []lease.WatchUpdate {
 		{
 			Reset: true,
 			Records: []lease.Record{
-				{Key: "over", Owner: "o", Epoch: 1, LeaseUntil: lease.InstantFromMillis(4)},
-				{Key: "released", Owner: "o", Epoch: 1, LeaseUntil: lease.InstantFromMillis(9)},
-				{Key: "k", Owner: "before", Epoch: 1, LeaseUntil: lease.InstantFromMillis(9)},
+				{Key: "over", Owner: "o", Epoch: 1, LeaseUntil: protocol.InstantFromMillis(4)},
+				{Key: "released", Owner: "o", Epoch: 1, LeaseUntil: protocol.InstantFromMillis(9)},
+				{Key: "k", Owner: "before", Epoch: 1, LeaseUntil: protocol.InstantFromMillis(9)},
 			},
 		},
 		{
 			Records: []lease.Record{
-				{Key: "k", Owner: "o", Epoch: 2, LeaseUntil: lease.InstantFromMillis(6)},
-				{Key: "released", Owner: "o", Epoch: 1, LeaseUntil: lease.InstantFromMillis(3)},
+				{Key: "k", Owner: "o", Epoch: 2, LeaseUntil: protocol.InstantFromMillis(6)},
+				{Key: "released", Owner: "o", Epoch: 1, LeaseUntil: protocol.InstantFromMillis(3)},
 			},
 		},
-		{Synced: true, Position: at(9), Now: lease.InstantFromMillis(4)},
+		{Synced: true, Position: at(9), Now: protocol.InstantFromMillis(4)},
 		{Position: at(10)},
 		{
 			Events:   []lease.Event{event(lease.Expired, 11), event(lease.Acquired, 11), event(lease.Renewed, 12)},
@@ -132,8 +133,8 @@ func TestWatchEventWithoutWallTime(t *testing.T) {
 	e := lease.Event{
 		Kind:   lease.Expired,
 		Index:  1,
-		At:     lease.InstantFromMillis(9),
-		Record: lease.Record{Key: "k", Owner: "o", Epoch: 1, LeaseUntil: lease.InstantFromMillis(7)},
+		At:     protocol.InstantFromMillis(9),
+		Record: lease.Record{Key: "k", Owner: "o", Epoch: 1, LeaseUntil: protocol.InstantFromMillis(7)},
 	}
 	i := invocation{
 		cluster: fakeCluster{

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -30,16 +31,16 @@ type client struct {
 	elapsed  atomic.Int64    // the time that the model's ticks have added to the holder's clock
 	released map[uint64]bool // the epochs for which the holder has sent a release
 
-	cancel    context.CancelFunc             // cancels the holder's latest call
-	request   atomic.Pointer[lease.Mutation] // nil unless the holder is waiting for the store
-	sentAt    time.Duration                  // when request was last sent
-	response  lease.Outcome                  // the cluster's response to request
-	responses chan lease.Outcome             // passes response to the blocked call
-	abandoned sync.Map                       // the request IDs of the calls that were canceled
+	cancel    context.CancelFunc                // cancels the holder's latest call
+	request   atomic.Pointer[protocol.Mutation] // nil unless the holder is waiting for the store
+	sentAt    time.Duration                     // when request was last sent
+	response  protocol.Outcome                  // the cluster's response to request
+	responses chan protocol.Outcome             // passes response to the blocked call
+	abandoned sync.Map                          // the request IDs of the calls that were canceled
 }
 
 func newClient(t *testing.T) *client {
-	c := &client{t: t, released: map[uint64]bool{}, responses: make(chan lease.Outcome)}
+	c := &client{t: t, released: map[uint64]bool{}, responses: make(chan protocol.Outcome)}
 	var err error
 	c.holder, err = holder.New(c, holder.Config{
 		Owner: ours, TTL: ttl, Margin: margin, Renewal: holder.Manual, Clock: c, Logger: slog.New(slog.DiscardHandler),
@@ -116,11 +117,11 @@ func (c *client) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.R
 	if _, ok := c.abandoned.Load(req.RequestID); ok {
 		return lease.Result{}, &lease.LostError{}
 	}
-	return c.call(ctx, req.Mutation())
+	return c.call(ctx, protocol.MutationOf(req))
 }
 
 func (c *client) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
-	return c.call(ctx, req.Mutation())
+	return c.call(ctx, protocol.MutationOf(req))
 }
 
 // Release only records the request. The model decides whether and when it arrives.
@@ -133,7 +134,7 @@ func (c *client) Release(_ context.Context, req lease.ReleaseRequest) (lease.Res
 }
 
 // call offers m to the test, and blocks until the step Receive or GiveUp.
-func (c *client) call(ctx context.Context, m lease.Mutation) (lease.Result, error) {
+func (c *client) call(ctx context.Context, m protocol.Mutation) (lease.Result, error) {
 	c.request.Store(&m)
 	defer c.request.Store(nil)
 	select {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasenode/leasenode/admin/backup"
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -42,8 +43,8 @@ func newCluster(t *testing.T) *cluster {
 	c := &cluster{t: t, backupPath: filepath.Join(t.TempDir(), "backup")}
 	c.start()
 	c.apply(fsm.EncodeBatch(c.stamp(), [][]byte{
-		fsm.EncodeMutation(lease.Mutation{Op: lease.OpAcquire, Key: otherKey, Owner: ours, TTL: ttl}),
-		fsm.EncodeMutation(lease.Mutation{Op: lease.OpRelease, Key: otherKey, Owner: ours, Epoch: 1}),
+		fsm.EncodeMutation(protocol.Mutation{Op: lease.OpAcquire, Key: otherKey, Owner: ours, TTL: ttl}),
+		fsm.EncodeMutation(protocol.Mutation{Op: lease.OpRelease, Key: otherKey, Owner: ours, Epoch: 1}),
 	}))
 	return c
 }
@@ -97,14 +98,14 @@ func (c *cluster) stray(op, owner string, epoch uint64, ttl time.Duration) strin
 		c.apply(fsm.EncodeBatch(c.stamp(), nil))
 		return noResult
 	}
-	m := map[string]lease.Mutation{
+	m := map[string]protocol.Mutation{
 		"Acquire":         {Op: lease.OpAcquire, RequestID: fmt.Sprintf("stray-%020d", c.index)},
 		"Renew":           {Op: lease.OpRenew},
 		"Release":         {Op: lease.OpRelease},
 		"Forget":          {Op: lease.OpForget},
 		"Evict":           {Op: lease.OpEvict, Mode: lease.EvictAtEnd},
 		"Retire":          {Op: lease.OpRetire, Mode: lease.RetireFree},
-		"RetireIdle":      {Op: lease.OpRetire, Mode: lease.RetireIdle},
+		"RetireIdle":      {Op: lease.OpRetire, Mode: protocol.RetireIdle},
 		"RetireWithFloor": {Op: lease.OpRetire, Mode: lease.RetireWithFloor},
 	}[op]
 	m.Key = key
@@ -117,11 +118,11 @@ func (c *cluster) stray(op, owner string, epoch uint64, ttl time.Duration) strin
 
 // commit applies m, and returns its outcome, also in the model's terms: a verdict and the remaining ticks,
 // such as "Held 2".
-func (c *cluster) commit(m lease.Mutation) (lease.Outcome, string) {
+func (c *cluster) commit(m protocol.Mutation) (protocol.Outcome, string) {
 	response := c.apply(fsm.EncodeBatch(c.stamp(), [][]byte{fsm.EncodeMutation(m)}))
-	outcomes, ok := response.([]lease.Outcome)
+	outcomes, ok := response.([]protocol.Outcome)
 	if !ok {
-		return lease.Outcome{}, fmt.Sprint(response)
+		return protocol.Outcome{}, fmt.Sprint(response)
 	}
 	o := outcomes[0]
 	result, remaining := "Unchanged", o.Result.Remaining

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -127,7 +128,7 @@ func (w world) perform(line string) string {
 	case "Stray":
 		result = cluster.stray(op, owner, epoch, ticks*tick)
 	case "RetireOther":
-		_, result = cluster.commit(lease.Mutation{Op: lease.OpRetire, Mode: lease.RetireFree, Key: otherKey})
+		_, result = cluster.commit(protocol.Mutation{Op: lease.OpRetire, Mode: lease.RetireFree, Key: otherKey})
 
 	// An operator saves a backup, and restores it step by step.
 	case "Backup":

@@ -6,6 +6,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -31,7 +32,7 @@ func (c *Client) Retire(ctx context.Context, req lease.RetireRequest) ([]lease.O
 	p := wire.RetireToProto(req)
 	invalid := make([]error, len(req.Keys))
 	for i, key := range req.Keys {
-		invalid[i] = lease.ValidateKey(key)
+		invalid[i] = protocol.ValidateKey(key)
 	}
 	return mutateBatch(ctx, c, &rpc[*leasepb.BatchResponse]{
 		operation: wire.BatchOperation{Name: "retire", Leases: len(req.Keys)},

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -45,7 +46,7 @@ func (c *Client) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) 
 	invalid := make([]error, len(reqs))
 	for i, req := range reqs {
 		p.Releases[i] = wire.ReleaseToProto(req)
-		invalid[i] = req.ValidateInBatch()
+		invalid[i] = protocol.ValidateReleaseInBatch(req)
 		if invalid[i] != nil {
 			p.Releases[i] = &leasepb.ReleaseRequest{} // a placeholder
 		}
@@ -75,7 +76,7 @@ func mutateBatch(
 		case o.Err != nil:
 			// If another attempt of the batch got no response, it may have applied this mutation. The outcome then
 			// stays unknown, unless this error settles it.
-			o.Err = lease.KeepUnknown(r.unknownErr, o.Err)
+			o.Err = protocol.KeepUnknown(r.unknownErr, o.Err)
 		case r.class == batchRenewCall: // the renewed lease counts from when the successful attempt was sent
 			o.Result.SentAt = reply.renewalsSentAt[i]
 		}

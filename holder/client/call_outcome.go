@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -60,7 +61,7 @@ func (o *callOutcome[R]) result(ctx context.Context) (reply[R], error) {
 	case o.succeeded:
 		return o.reply, nil
 	case o.isRejected():
-		return reply[R]{}, lease.KeepUnknown(o.unknownErr, o.rejection)
+		return reply[R]{}, protocol.KeepUnknown(o.unknownErr, o.rejection)
 	default:
 		return reply[R]{}, retry.GiveUp(ctx, o.lastErr.err, o.unknownErr)
 	}
@@ -68,8 +69,8 @@ func (o *callOutcome[R]) result(ctx context.Context) (reply[R], error) {
 
 // inconclusive reports whether a rejection says nothing about the other attempts of its call.
 //
-// For example, one node can reject an attempt for overload while another applies it. [lease.KeepUnknown] has the list
+// For example, one node can reject an attempt for overload while another applies it. [protocol.KeepUnknown] has the list
 // of such errors: it leaves an unknown outcome unknown exactly if the error that follows is one of them.
 func inconclusive(rejection error) bool {
-	return errors.Is(lease.KeepUnknown(lease.ErrOutcomeUnknown, rejection), lease.ErrOutcomeUnknown)
+	return errors.Is(protocol.KeepUnknown(lease.ErrOutcomeUnknown, rejection), lease.ErrOutcomeUnknown)
 }

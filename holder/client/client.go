@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/base/logqueue"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -122,7 +123,7 @@ func (c *Client) Renew(ctx context.Context, req lease.RenewRequest) (lease.Resul
 
 // Release implements [lease.Store].
 func (c *Client) Release(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error) {
-	if err := req.Validate(); err != nil {
+	if err := protocol.ValidateRelease(req); err != nil {
 		return lease.Result{}, err
 	}
 	p := wire.ReleaseToProto(req)
@@ -134,7 +135,7 @@ func (c *Client) Release(ctx context.Context, req lease.ReleaseRequest) (lease.R
 
 // Forget implements [lease.Store].
 func (c *Client) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Result, error) {
-	if err := req.Mutation().Validate(); err != nil {
+	if err := protocol.MutationOf(req).Validate(); err != nil {
 		return lease.Result{}, err
 	}
 	p := wire.ForgetToProto(req)
@@ -146,7 +147,7 @@ func (c *Client) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Res
 
 // Get implements [lease.Store].
 func (c *Client) Get(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
-	if err := lease.ValidateKey(req.Key); err != nil {
+	if err := protocol.ValidateKey(req.Key); err != nil {
 		return lease.Result{}, err
 	}
 	p := wire.GetToProto(req)

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/conformance"
@@ -244,7 +245,7 @@ func TestStatusUsesFirstReachableNode(t *testing.T) {
 	require.Equal(t, "c", s.ClusterID)
 	require.Equal(t, "a", s.Leader)
 	require.Equal(t, uint64(3), s.Term)
-	require.Equal(t, lease.InstantFromMillis(5), s.Now)
+	require.Equal(t, protocol.InstantFromMillis(5), s.Now)
 	require.Equal(t, uint64(8), s.DigestIndex)
 	require.Equal(t, "ff", s.Digests["b"])
 	require.Equal(t, []client.Member{want}, s.Members)

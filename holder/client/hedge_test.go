@@ -16,6 +16,7 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
@@ -339,7 +340,7 @@ func TestWaiterForgetsOneSlowResponse(t *testing.T) {
 
 		delayResponses(time.Hour, nodes[0])
 		before := totalCalls(nodes[1:])
-		time.Sleep(2*lease.MaxPollFor(ttl) + time.Second)
+		time.Sleep(2*protocol.MaxPollFor(ttl) + time.Second)
 		assert.Greater(t, totalCalls(nodes[1:]), before, "polls of other nodes")
 	})
 }

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -56,7 +57,7 @@ func (c *Client) Init(ctx context.Context, req lease.InitRequest) (lease.InitRes
 		if err != nil && i > 0 {
 			unknownErr := fmt.Errorf("cluster %s is initialized, but %s has not confirmed it: %w",
 				result.ClusterID, addr, lease.ErrOutcomeUnknown)
-			err = lease.KeepUnknown(unknownErr, err)
+			err = protocol.KeepUnknown(unknownErr, err)
 		}
 		if err != nil {
 			return lease.InitResult{}, err

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"iter"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -31,7 +32,7 @@ func (c *Client) Observe(ctx context.Context, key string, options ...ObserveOpti
 		for _, option := range options {
 			option(&o)
 		}
-		if err := lease.ValidateKey(key); err != nil {
+		if err := protocol.ValidateKey(key); err != nil {
 			yield(lease.Result{}, err)
 			return
 		}

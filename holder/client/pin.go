@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -57,7 +58,7 @@ func (p *pin) hasReplaced(id string) bool {
 
 func (p *pin) validate() error {
 	if id := p.current().id; id != "" {
-		return lease.ValidateClusterID(id)
+		return protocol.ValidateClusterID(id)
 	}
 	return nil
 }

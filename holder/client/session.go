@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -25,7 +26,7 @@ func (c *Client) OpenSession(ctx context.Context, req lease.OpenSessionRequest) 
 
 // RenewSession implements [lease.Store].
 func (c *Client) RenewSession(ctx context.Context, req lease.RenewSessionRequest) (lease.SessionResult, error) {
-	if err := req.Validate(); err != nil {
+	if err := protocol.ValidateRenewSession(req); err != nil {
 		return lease.SessionResult{}, err
 	}
 	return c.mutateSession(ctx, &rpc[*leasepb.SessionResponse]{

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -85,7 +86,7 @@ func (s Status) Lagging(m Member) bool {
 	for _, other := range s.Members {
 		furthest = max(furthest, other.AppliedIndex)
 	}
-	return m.APIAddr != "" && lease.Lagging(m.AppliedIndex, furthest)
+	return m.APIAddr != "" && protocol.Lagging(m.AppliedIndex, furthest)
 }
 
 // Status returns the cluster status from the first node that responds. It tries the endpoints in
@@ -101,7 +102,7 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 		Term:          p.GetTerm(),
 		DigestIndex:   p.GetDigestIndex(),
 		Digests:       p.GetDigests(),
-		Now:           lease.InstantFromMillis(int64(p.GetNowMs())),
+		Now:           protocol.InstantFromMillis(int64(p.GetNowMs())),
 		MissingPeers:  p.GetMissingPeers(),
 		Mismatches:    p.GetMismatches(),
 		Keys:          uint64(p.GetKeys()),

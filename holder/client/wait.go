@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -66,7 +67,7 @@ func (c *Client) newWait(a acquireCall) *wait {
 
 // acquireWaiting implements an Acquire whose req.Wait is not 0.
 func (c *Client) acquireWaiting(ctx context.Context, a acquireCall) (lease.Result, error) {
-	if err := a.req.Validate(); err != nil {
+	if err := protocol.ValidateAcquire(a.req); err != nil {
 		return lease.Result{}, err
 	}
 	w := c.newWait(a)
@@ -209,7 +210,7 @@ func (w *wait) sendPoll(ctx context.Context, length time.Duration, pay payment) 
 	if err != nil {
 		return err
 	}
-	m := w.req.Mutation()
+	m := protocol.MutationOf(w.req)
 	now := time.Now()
 	if w.wasKeptOutOfQueue() {
 		// Each poll reports how long its caller has waited. An overloaded node favors the callers that have waited,
@@ -217,7 +218,7 @@ func (w *wait) sendPoll(ctx context.Context, length time.Duration, pay payment) 
 		w.began = now
 	}
 	waited := min(now.Sub(w.began), lease.MaxWait)
-	request, err := wire.PollToProto(lease.Poll{Mutation: m, Wait: length, Waited: waited})
+	request, err := wire.PollToProto(protocol.Poll{Mutation: m, Wait: length, Waited: waited})
 	if err != nil {
 		w.client.conns.release(conn)
 		return err

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -119,7 +120,7 @@ func (w *wait) handleRejection(e pollEvent, err error) error {
 	if w.outcome.wasQueued() {
 		w.outcome.noteAbandoned(w.polls.inFlight) // sets unknownErr if any poll is in flight
 	}
-	return lease.KeepUnknown(w.outcome.unknownErr, err)
+	return protocol.KeepUnknown(w.outcome.unknownErr, err)
 }
 
 // notify passes the error of a poll to the caller's OnAttempt(), while the wait continues.

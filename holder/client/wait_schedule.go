@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
-	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/internal/protocol"
 )
 
 // A [wait] is an Acquire that waits for its key. It sends a series of requests, called polls. The leader keeps each
@@ -135,7 +135,7 @@ func (s *pollSchedule) afterSent(length time.Duration) {
 // A node that hangs is noticed only when its poll fails to return. To leave time to try other nodes, a poll takes at
 // most a third of the time until the deadline of ctx. That rule never shortens it below firstPollWait.
 func (w *wait) nextLength(ctx context.Context) time.Duration {
-	length := min(lease.MaxPollFor(w.req.TTL), time.Until(w.endsAt))
+	length := min(protocol.MaxPollFor(w.req.TTL), time.Until(w.endsAt))
 	if w.schedule.beginsQuickPair {
 		length = min(length, firstPollWait)
 	} else if deadline, ok := ctx.Deadline(); ok {

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/polltest"
@@ -109,7 +110,7 @@ func TestWaitTimeoutReturnsHeldError(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		_, c := startInBubble(t, 1, liveStore(t))
 		var reported []string
-		onAttempt := lease.WaitObserver(func(held lease.HeldError) { reported = append(reported, held.Record.Owner) })
+		onAttempt := protocol.WaitObserver(func(held lease.HeldError) { reported = append(reported, held.Record.Owner) })
 		began := time.Now()
 		req := lease.AcquireRequest{
 			Key:       "k",
@@ -190,7 +191,7 @@ func TestWaitSurvivesLeaderChange(t *testing.T) {
 	b := startNode(t, "b", store)
 	b.leader = a.leader
 	queued := make(chan struct{}, 8)
-	onAttempt := lease.WaitObserver(func(lease.HeldError) { queued <- struct{}{} })
+	onAttempt := protocol.WaitObserver(func(lease.HeldError) { queued <- struct{}{} })
 	var newID atomic.Bool
 	b.fault = func(_ context.Context, n int, serve serveCall) (any, error) {
 		var hasFirstID bool
@@ -258,7 +259,7 @@ func TestPollsDoNotBlockOtherCalls(t *testing.T) {
 		queued.Add(1)
 		wg.Go(func() {
 			var once sync.Once
-			onAttempt := lease.WaitObserver(func(lease.HeldError) { once.Do(queued.Done) })
+			onAttempt := protocol.WaitObserver(func(lease.HeldError) { once.Do(queued.Done) })
 			req := lease.AcquireRequest{
 				Key:       "k",
 				Owner:     strings.Repeat("o", i%200+1),

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -47,7 +48,7 @@ func (c *Client) follow(
 	ctx context.Context, req lease.WatchRequest, operation string,
 ) iter.Seq2[lease.WatchUpdate, error] {
 	return func(yield func(lease.WatchUpdate, error) bool) {
-		if err := req.Validate(); err != nil {
+		if err := protocol.ValidateWatch(req); err != nil {
 			yield(lease.WatchUpdate{}, err)
 			return
 		}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -70,7 +71,7 @@ func (w *watch) handleFailure(ctx context.Context, f streamFailure) (finalErr er
 		return w.handleInvalid(f)
 	case lease.CodeCompacted, lease.CodeExhausted:
 		// Another node may retain more events, or have capacity, so leave the decision to handleFailedRound.
-		isTemporary := lease.RetryAfter(f.err) != 0
+		isTemporary := protocol.RetryAfter(f.err) != 0
 		if !isTemporary {
 			w.failures.rejection = f.err
 		}

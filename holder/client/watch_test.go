@@ -17,6 +17,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -95,8 +96,8 @@ func eventAt(index uint64, kind lease.EventKind, owner string, epoch uint64, unt
 	return lease.Event{
 		Kind:   kind,
 		Index:  index,
-		At:     lease.InstantFromMillis(int64(index)),
-		Record: lease.Record{Key: "k", Owner: owner, Epoch: epoch, LeaseUntil: lease.InstantFromMillis(until)},
+		At:     protocol.InstantFromMillis(int64(index)),
+		Record: lease.Record{Key: "k", Owner: owner, Epoch: epoch, LeaseUntil: protocol.InstantFromMillis(until)},
 	}
 }
 
@@ -126,7 +127,7 @@ func randomUpdates(log []lease.Event, after lease.Position) (updates []lease.Wat
 
 // serveUnreliably streams log from the requested position, and fails after a random number of updates.
 func serveUnreliably(log []lease.Event) watchHandler {
-	failures := []error{lease.ErrUnavailable, &lease.WatchTooSlowError{}, errors.New("a bug"), context.Canceled}
+	failures := []error{lease.ErrUnavailable, &protocol.WatchTooSlowError{}, errors.New("a bug"), context.Canceled}
 	return func(req lease.WatchRequest, send func(lease.WatchUpdate)) error {
 		failAfter := 1 + rand.N(12)
 		send(lease.WatchUpdate{Position: req.After})
@@ -334,7 +335,7 @@ func TestManyWatchesAllStart(t *testing.T) {
 //	stream 5     an attempt to resume
 //	stream 6     a listing with c, who then releases the key
 func TestObserveReportsEachOwnerOnce(t *testing.T) {
-	at := lease.InstantFromMillis
+	at := protocol.InstantFromMillis
 	stream := 0
 	serve := func(req lease.WatchRequest, send func(lease.WatchUpdate)) error {
 		stream++

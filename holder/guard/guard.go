@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -21,10 +22,10 @@ func TokenOf(l *holder.Lease) Token { return Token{Key: l.Key(), Epoch: l.Epoch(
 // Validate returns a [*lease.InvalidError] if the key is invalid, or the epoch is 0 or above
 // [lease.MaxEpoch]. A valid epoch fits in a positive int64, so databases can store it.
 func (t Token) Validate() error {
-	if err := lease.ValidateKey(t.Key); err != nil {
+	if err := protocol.ValidateKey(t.Key); err != nil {
 		return err
 	}
-	return lease.ValidateEpoch(t.Epoch)
+	return protocol.ValidateEpoch(t.Epoch)
 }
 
 // ValidateFor is like [Token.Validate], but also requires the token to be for key, the key that

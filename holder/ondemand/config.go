@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -114,7 +115,7 @@ type Config[T any] struct {
 
 // validate returns all problems of c.
 func (c Config[T]) validate() error {
-	faults := []error{c.withDefaults().Holder.Validate(), lease.ValidatePrefix(c.Service)}
+	faults := []error{c.withDefaults().Holder.Validate(), protocol.ValidatePrefix(c.Service)}
 	invalid := func(field, problem, limit string) {
 		faults = append(faults, &lease.InvalidError{Field: field, Problem: problem, Limit: limit})
 	}
@@ -151,7 +152,7 @@ func (c Config[T]) validate() error {
 // validateKeys reports only the first invalid key, because the list can be long.
 func validateKeys(keys []string) error {
 	for i, key := range keys {
-		if err := lease.ValidateKey(key); err != nil {
+		if err := protocol.ValidateKey(key); err != nil {
 			return fmt.Errorf("keys[%d]: %w", i, err)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/holder/ondemand/internal/keystate"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -89,7 +90,7 @@ func (r *Replica[T]) Claim(ctx context.Context, key string) (*Route[T], error) {
 // resolve calls attempt() until it returns anything but errPending, which marks a temporary condition such as an
 // unreachable cluster.
 func (r *Replica[T]) resolve(ctx context.Context, key string, where placement) (*Route[T], error) {
-	if err := lease.ValidateKey(key); err != nil {
+	if err := protocol.ValidateKey(key); err != nil {
 		return nil, fmt.Errorf("resolve: %w", err)
 	}
 	for retries := 0; ; retries++ {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -53,7 +54,7 @@ func (e *events) recordChange(s entryTime, index uint64, op lease.Op, before, af
 		at, _ := slices.BinarySearchFunc(e.expiries, pending, expiry.compare)
 		e.expiries = slices.Insert(e.expiries, at, pending)
 	}
-	e.add(s, lease.Event{Kind: lease.EventKindOf(op), Record: after, Index: index, At: s.now, Wall: s.wall})
+	e.add(s, lease.Event{Kind: protocol.EventKindOf(op), Record: after, Index: index, At: s.now, Wall: s.wall})
 }
 
 // takeExpired removes and returns the expiries that are due at now, in order.

@@ -3,6 +3,7 @@ package leasetest
 import (
 	"slices"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -58,7 +59,7 @@ func (t keyHistory) isKnownRequest(owner, requestID string) bool {
 
 // logLocked adds a successful mutation to m.log, the history of all keys, and returns the entry for the key's own
 // history. after is the record that the mutation has produced.
-func (m *Memory) logLocked(s entryTime, after lease.Record, mutation lease.Mutation) logged {
+func (m *Memory) logLocked(s entryTime, after lease.Record, mutation protocol.Mutation) logged {
 	m.historyCount++
 	e := logged{
 		number:    m.historyCount,

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -67,12 +68,12 @@ func (m *Memory) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.R
 	if req.Wait != 0 {
 		return m.wait(ctx, req)
 	}
-	return m.applyOne(ctx, req.Mutation())
+	return m.applyOne(ctx, protocol.MutationOf(req))
 }
 
 // Renew implements [lease.Store].
 func (m *Memory) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
-	return m.applyOne(ctx, req.Mutation())
+	return m.applyOne(ctx, protocol.MutationOf(req))
 }
 
 // Release implements [lease.Store].
@@ -80,12 +81,12 @@ func (m *Memory) Release(ctx context.Context, req lease.ReleaseRequest) (lease.R
 	if req.To != "" {
 		return m.releaseTo(ctx, req)
 	}
-	return m.applyOne(ctx, req.Mutation())
+	return m.applyOne(ctx, protocol.MutationOf(req))
 }
 
 // Forget implements [lease.Store].
 func (m *Memory) Forget(ctx context.Context, req lease.ForgetRequest) (lease.Result, error) {
-	return m.applyOne(ctx, req.Mutation())
+	return m.applyOne(ctx, protocol.MutationOf(req))
 }
 
 // BatchRenew implements [lease.Store]. All renewals share one timestamp and index. An invalid
@@ -98,9 +99,9 @@ func (m *Memory) BatchRenew(ctx context.Context, reqs []lease.RenewRequest) ([]l
 			Limit:   fmt.Sprintf("at most %d", lease.MaxBatchRenew),
 		}
 	}
-	batch := make([]lease.Mutation, len(reqs))
+	batch := make([]protocol.Mutation, len(reqs))
 	for i, req := range reqs {
-		batch[i] = req.Mutation()
+		batch[i] = protocol.MutationOf(req)
 	}
 	return m.apply(ctx, batch)
 }
@@ -117,14 +118,14 @@ func (m *Memory) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) 
 	}
 
 	all := make([]lease.Outcome, len(reqs))
-	var valid []lease.Mutation
+	var valid []protocol.Mutation
 	var indexes []int // where each valid release is in reqs
 	for i, req := range reqs {
-		if err := req.ValidateInBatch(); err != nil {
+		if err := protocol.ValidateReleaseInBatch(req); err != nil {
 			all[i].Err = err
 			continue
 		}
-		valid = append(valid, req.Mutation())
+		valid = append(valid, protocol.MutationOf(req))
 		indexes = append(indexes, i)
 	}
 
@@ -138,11 +139,11 @@ func (m *Memory) BatchRelease(ctx context.Context, reqs []lease.ReleaseRequest) 
 	return all, nil
 }
 
-func (m *Memory) applyOne(ctx context.Context, mutation lease.Mutation) (lease.Result, error) {
+func (m *Memory) applyOne(ctx context.Context, mutation protocol.Mutation) (lease.Result, error) {
 	if err := mutation.Validate(); err != nil {
 		return lease.Result{}, err
 	}
-	outcomes, err := m.apply(ctx, []lease.Mutation{mutation})
+	outcomes, err := m.apply(ctx, []protocol.Mutation{mutation})
 	if err != nil {
 		return lease.Result{}, err
 	}
@@ -150,7 +151,7 @@ func (m *Memory) applyOne(ctx context.Context, mutation lease.Mutation) (lease.R
 }
 
 // apply applies a batch as one log entry.
-func (m *Memory) apply(ctx context.Context, batch []lease.Mutation) ([]lease.Outcome, error) {
+func (m *Memory) apply(ctx context.Context, batch []protocol.Mutation) ([]lease.Outcome, error) {
 	if err := contextError(ctx); err != nil {
 		return nil, err
 	}
@@ -186,7 +187,7 @@ type entryTime struct {
 }
 
 // decideLocked applies one mutation by the rules of [decide], and updates the sessions, history and events.
-func (m *Memory) decideLocked(at entryTime, mutation lease.Mutation) lease.Outcome {
+func (m *Memory) decideLocked(at entryTime, mutation protocol.Mutation) lease.Outcome {
 	if err := mutation.Validate(); err != nil {
 		return lease.Outcome{Err: err}
 	}
@@ -222,7 +223,7 @@ func (m *Memory) decideLocked(at entryTime, mutation lease.Mutation) lease.Outco
 
 // resultOfMutation is like [resultAt]. But as in a cluster, the result of a renewal omits the attributes, and Remaining
 // is at most the requested TTL.
-func resultOfMutation(mutation lease.Mutation, record lease.Record, now lease.Instant) lease.Result {
+func resultOfMutation(mutation protocol.Mutation, record lease.Record, now lease.Instant) lease.Result {
 	result := resultAt(record, now)
 	if mutation.Op == lease.OpRenew {
 		result.Record.Attributes = nil

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -78,7 +79,7 @@ func (w *memoryWatch) run(ctx context.Context, yield func(lease.WatchUpdate, err
 
 // begin validates the request, and sets the cursor.
 func (w *memoryWatch) begin() error {
-	if err := w.request.Validate(); err != nil {
+	if err := protocol.ValidateWatch(w.request); err != nil {
 		return err
 	}
 	m := w.store

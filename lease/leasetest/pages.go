@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -18,7 +19,7 @@ import (
 
 // Get implements [lease.Store].
 func (m *Memory) Get(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
-	if err := lease.ValidateKey(req.Key); err != nil {
+	if err := protocol.ValidateKey(req.Key); err != nil {
 		return lease.Result{}, err
 	}
 	if err := contextError(ctx); err != nil {
@@ -35,10 +36,10 @@ func (m *Memory) Get(ctx context.Context, req lease.GetRequest) (lease.Result, e
 
 // List implements [lease.Store]. Page tokens never expire.
 func (m *Memory) List(ctx context.Context, req lease.ListRequest) (lease.ListPage, error) {
-	if err := lease.ValidatePrefix(req.Prefix); err != nil {
+	if err := protocol.ValidatePrefix(req.Prefix); err != nil {
 		return lease.ListPage{}, err
 	}
-	size, err := lease.PageSize(req.PageSize)
+	size, err := protocol.PageSize(req.PageSize)
 	if err != nil {
 		return lease.ListPage{}, err
 	}
@@ -71,10 +72,10 @@ func (m *Memory) List(ctx context.Context, req lease.ListRequest) (lease.ListPag
 
 // History implements [lease.Store]. Page tokens stay valid even after their entry is trimmed.
 func (m *Memory) History(ctx context.Context, req lease.HistoryRequest) (lease.HistoryPage, error) {
-	if err := req.Validate(); err != nil {
+	if err := protocol.ValidateHistory(req); err != nil {
 		return lease.HistoryPage{}, err
 	}
-	size, err := lease.PageSize(req.PageSize)
+	size, err := protocol.PageSize(req.PageSize)
 	if err != nil {
 		return lease.HistoryPage{}, err
 	}
@@ -101,7 +102,7 @@ func (m *Memory) History(ctx context.Context, req lease.HistoryRequest) (lease.H
 	var page lease.HistoryPage
 	for _, e := range entries[first:] {
 		switch {
-		case !req.Matches(e.HistoryEntry):
+		case !protocol.HistoryMatches(req, e.HistoryEntry):
 			continue
 		case len(page.Entries) == size:
 			page.NextPageToken = encodeToken(historyToken, strconv.FormatUint(lastNumber, 10))

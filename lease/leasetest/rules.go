@@ -3,6 +3,7 @@ package leasetest
 import (
 	"maps"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -10,7 +11,7 @@ import (
 //
 // [Memory] calls it for each mutation of a key. before.released is set once the owner has released the lease. If
 // that release had a delay (Keep), the lease has not expired yet, but its owner can no longer use it.
-func decide(before keyState, m lease.Mutation, now lease.Instant) (after keyState, changed bool, err error) {
+func decide(before keyState, m protocol.Mutation, now lease.Instant) (after keyState, changed bool, err error) {
 	if m.Op == lease.OpAcquire {
 		return acquire(before, m, now)
 	}
@@ -44,7 +45,7 @@ func decide(before keyState, m lease.Mutation, now lease.Instant) (after keyStat
 }
 
 // acquire is the part of [decide] for an acquire.
-func acquire(before keyState, m lease.Mutation, now lease.Instant) (after keyState, changed bool, err error) {
+func acquire(before keyState, m protocol.Mutation, now lease.Instant) (after keyState, changed bool, err error) {
 	r := before.record
 	switch {
 	case before.isRetryOfGrant(m) && !r.ExpiredAt(now) && !before.released:
@@ -68,7 +69,7 @@ func acquire(before keyState, m lease.Mutation, now lease.Instant) (after keySta
 }
 
 // isRetryOfGrant reports whether m is a retry of the acquire that created the current grant.
-func (s keyState) isRetryOfGrant(m lease.Mutation) bool {
+func (s keyState) isRetryOfGrant(m protocol.Mutation) bool {
 	return m.RequestID != "" && m.RequestID == s.requestID && m.Owner == s.record.Owner
 }
 

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -33,7 +34,7 @@ func (s *session) page() (keys []string) {
 	bytes := 0
 	for _, key := range s.detached {
 		bytes += len(key)
-		if bytes > lease.MaxDetachedBytes || len(keys) == lease.MaxDetachedKeys {
+		if bytes > protocol.MaxDetachedBytes || len(keys) == protocol.MaxDetachedKeys {
 			break
 		}
 		keys = append(keys, key)
@@ -77,7 +78,7 @@ func (t *sessions) live(id lease.SessionID, owner string, now lease.Instant) *se
 }
 
 // attach attaches r to the session of a successful renewal, and reports whether that changed r.
-func (t *sessions) attach(r *lease.Record, renewal lease.Mutation, now lease.Instant) bool {
+func (t *sessions) attach(r *lease.Record, renewal protocol.Mutation, now lease.Instant) bool {
 	s := t.live(renewal.Session, renewal.Owner, now)
 	if s == nil || r.Session == s.ID {
 		return false
@@ -100,7 +101,7 @@ func (t *sessions) detach(r *lease.Record) {
 
 // OpenSession implements [lease.Store]. Sessions have no identity and no quota.
 func (m *Memory) OpenSession(ctx context.Context, req lease.OpenSessionRequest) (lease.SessionResult, error) {
-	if err := req.Mutation().Validate(); err != nil {
+	if err := protocol.MutationOf(req).Validate(); err != nil {
 		return lease.SessionResult{}, err
 	}
 	if err := contextError(ctx); err != nil {
@@ -114,7 +115,7 @@ func (m *Memory) OpenSession(ctx context.Context, req lease.OpenSessionRequest) 
 // RenewSession implements [lease.Store]. Unlike in a cluster, its cost grows with the number of
 // unexpired leases.
 func (m *Memory) RenewSession(ctx context.Context, req lease.RenewSessionRequest) (lease.SessionResult, error) {
-	if err := req.Validate(); err != nil {
+	if err := protocol.ValidateRenewSession(req); err != nil {
 		return lease.SessionResult{}, err
 	}
 	if _, err := m.BatchRelease(ctx, req.Releases); err != nil {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -19,7 +20,7 @@ const anyOwner = ""
 
 // waiter is an entry in a key's wait queue.
 type waiter struct {
-	mutation      lease.Mutation
+	mutation      protocol.Mutation
 	call          *waitingCall // nil between two calls
 	reservedUntil time.Time    // when a waiter without a call loses its position
 }
@@ -43,7 +44,7 @@ const clockPollInterval = 100 * time.Millisecond
 // wait implements a waiting acquire. It first lets earlier waiters have the key if it is free. It then tries an
 // ordinary acquire, and joins the queue if the key is held.
 func (m *Memory) wait(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
-	if err := req.Validate(); err != nil {
+	if err := protocol.ValidateAcquire(req); err != nil {
 		return lease.Result{}, err
 	}
 	if err := contextError(ctx); err != nil {
@@ -58,14 +59,14 @@ func (m *Memory) wait(ctx context.Context, req lease.AcquireRequest) (lease.Resu
 	m.mu.Lock()
 	m.grantIfFreeLocked(req.Key)
 	s := m.beginEntryLocked()
-	outcome := m.decideLocked(s, req.Mutation())
+	outcome := m.decideLocked(s, protocol.MutationOf(req))
 	_, held := outcome.Err.(*lease.HeldError)
 	if !held {
 		m.mu.Unlock()
 		outcome.Result.SentAt = call.sentAt
 		return outcome.Result, outcome.Err
 	}
-	w := m.joinLocked(req.Mutation(), call)
+	w := m.joinLocked(protocol.MutationOf(req), call)
 	m.mu.Unlock()
 	return m.awaitGrant(req, w, call)
 }
@@ -156,7 +157,7 @@ func (m *Memory) beginEntryLocked() entryTime {
 }
 
 // joinLocked enqueues the request. A retry keeps its position and ends the previous call.
-func (m *Memory) joinLocked(mutation lease.Mutation, call *waitingCall) *waiter {
+func (m *Memory) joinLocked(mutation protocol.Mutation, call *waitingCall) *waiter {
 	for _, w := range m.waitQueues[mutation.Key] {
 		sameRequest := w.mutation.Owner == mutation.Owner && w.mutation.RequestID == mutation.RequestID
 		if mutation.RequestID == "" || !sameRequest {
@@ -180,7 +181,7 @@ func (m *Memory) joinLocked(mutation lease.Mutation, call *waitingCall) *waiter 
 func (m *Memory) endCallLocked(w *waiter) {
 	canceled := w.call.ctx.Err() != nil
 	w.call = nil
-	w.reservedUntil = time.Now().Add(lease.MaxPollFor(w.mutation.TTL))
+	w.reservedUntil = time.Now().Add(protocol.MaxPollFor(w.mutation.TTL))
 	if canceled || w.mutation.RequestID == "" {
 		m.leaveLocked(w)
 	}
@@ -241,7 +242,7 @@ func (m *Memory) grantLocked(s entryTime, w *waiter) {
 
 // releaseTo hands the key off to the waiter req.To.
 func (m *Memory) releaseTo(ctx context.Context, req lease.ReleaseRequest) (lease.Result, error) {
-	if err := req.Validate(); err != nil {
+	if err := protocol.ValidateRelease(req); err != nil {
 		return lease.Result{}, err
 	}
 	if err := contextError(ctx); err != nil {
@@ -261,7 +262,7 @@ func (m *Memory) releaseTo(ctx context.Context, req lease.ReleaseRequest) (lease
 	}
 
 	s := m.beginEntryLocked()
-	outcome := m.decideLocked(s, req.Mutation())
+	outcome := m.decideLocked(s, protocol.MutationOf(req))
 	if outcome.Err == nil && w != nil {
 		m.grantLocked(s, w)
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/tenant"
 )
@@ -206,7 +207,7 @@ func TestRefBuildsKeyAndPath(t *testing.T) {
 func TestRefLongestLeaseKeyIsValid(t *testing.T) {
 	key, err := tenant.Ref{Organization: strings.Repeat("a", 63), Tenant: knownID}.LeaseKey()
 	require.NoError(t, err)
-	assert.NoError(t, lease.ValidateKey(key))
+	assert.NoError(t, protocol.ValidateKey(key))
 }
 
 func TestRefRejectsBadIDs(t *testing.T) {

@@ -25,6 +25,7 @@ import (
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
@@ -79,7 +80,7 @@ func useNextVersion(m *member) map[string]error {
 		Begin: &fsm.RestoreBegin{BaseEpoch: 1, Settings: settings},
 	}))
 	_, errs["setting"] = m.ChangeSettings(ctx, map[string]uint64{"retire-after-ms": 0})
-	_, errs["evict"] = m.Propose(ctx, []lease.Mutation{{Op: lease.OpEvict, Key: "k", Epoch: 1, Mode: lease.EvictNow}})
+	_, errs["evict"] = m.Propose(ctx, []protocol.Mutation{{Op: lease.OpEvict, Key: "k", Epoch: 1, Mode: lease.EvictNow}})
 	return errs
 }
 

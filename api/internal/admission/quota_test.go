@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/api/internal/admission"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
@@ -42,7 +43,7 @@ func TestQuotaLimitsRequestRate(t *testing.T) {
 			if n != q.Burst || l.Request("b") != nil {
 				t.Fatalf("admitted %d requests of %d, or none of another identity", n, q.Burst)
 			}
-			time.Sleep(lease.RetryAfter(err))
+			time.Sleep(protocol.RetryAfter(err))
 		}
 	})
 }
@@ -65,7 +66,7 @@ func TestQuotaExemptsOverlappingPolls(t *testing.T) {
 		// Polls are free at the fastest pace of a real client.
 		for range 20 {
 			require.NoError(t, poll())
-			time.Sleep(lease.MaxPollFor(lease.MinTTL) * 3 / 4)
+			time.Sleep(protocol.MaxPollFor(lease.MinTTL) * 3 / 4)
 		}
 
 		// A burst of polls is not free.
@@ -94,7 +95,7 @@ func TestQuotaLimitsWatchesAndMetricLabels(t *testing.T) {
 		_, second := l.Watch(identity)
 		l.Observe(identity, second)
 		done()
-		if _, third := l.Watch(identity); lease.RetryAfter(second) == 0 || third != nil {
+		if _, third := l.Watch(identity); protocol.RetryAfter(second) == 0 || third != nil {
 			t.Fatalf("Watch over quota = %v, after the first ended = %v, want a retry delay and nil", second, third)
 		}
 	}

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/api/internal/sendbudget"
-	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/internal/protocol"
 )
 
 // This file sends one message of a watch. Unread messages take memory, which the node limits with its "send budget". So
@@ -126,11 +126,11 @@ func (w *watch) send(ctx context.Context, r *reservation, data []byte) error {
 	case <-ctx.Done(): // gRPC has dropped the messages of the stream
 		r.Release()
 	case <-timer.C: // gRPC still holds the message, so its bytes stay reserved
-		return &lease.WatchTooSlowError{Last: w.lastPosition()}
+		return &protocol.WatchTooSlowError{Last: w.lastPosition()}
 	}
 
 	if r.Evicted() { // the budget has closed the connection, because the client did not read
-		return &lease.WatchTooSlowError{Last: w.lastPosition()}
+		return &protocol.WatchTooSlowError{Last: w.lastPosition()}
 	}
 	w.written += bytes
 	return ctx.Err()

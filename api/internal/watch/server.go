@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/internal/sendbudget"
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -170,7 +171,7 @@ func (s *Server) Watch(
 	s.open.Inc()
 	defer s.open.Dec()
 	err := w.clientError(w.run(stream.Context()))
-	if _, slow := errors.AsType[*lease.WatchTooSlowError](err); slow {
+	if _, slow := errors.AsType[*protocol.WatchTooSlowError](err); slow {
 		s.slow.Inc()
 	}
 	return err

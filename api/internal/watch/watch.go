@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/internal/sendbudget"
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -62,7 +63,7 @@ func (w *watch) clientError(err error) error {
 	case isGone && w.isResumed(): // the events after the client's position are no longer retained
 		return &lease.CompactedError{After: w.request.After, Oldest: w.position(gone.Oldest)}
 	case errors.Is(err, query.ErrTooSlow):
-		return &lease.WatchTooSlowError{Last: w.lastPosition()}
+		return &protocol.WatchTooSlowError{Last: w.lastPosition()}
 	case isGone, errors.Is(err, query.ErrRestored), errors.Is(err, query.ErrClosed):
 		return fmt.Errorf("%s: node %q cannot continue it (%w), resume on another node: %w",
 			w.operation(), w.node.ID, err, lease.ErrUnavailable)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasenode/leasenode/bench/internal/measure"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -119,7 +120,7 @@ func (l *Leasenode) prepare(ctx context.Context, callers, n int) ([]lease.Record
 	return createAll(ctx, callers, n, func(ctx context.Context, caller int) (lease.Record, error) {
 		for {
 			record, err := l.acquire(ctx, caller)
-			delay := lease.RetryAfter(err)
+			delay := protocol.RetryAfter(err)
 			if delay == 0 { // success, or an error that is not caused by load
 				return record, err
 			}

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/leasenode/leasenode/bench/internal/sut"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -76,7 +77,7 @@ func (t *trial) snapshot(ctx context.Context) error {
 		wg.Go(func() {
 			for ctx.Err() == nil {
 				_, err := t.admin.Acquire(ctx, req) // enters the log even though the key is already held
-				sut.Sleep(ctx, lease.RetryAfter(err))
+				sut.Sleep(ctx, protocol.RetryAfter(err))
 			}
 		})
 	}

@@ -11,6 +11,7 @@ import (
 	benchclient "github.com/leasenode/leasenode/bench/internal/client"
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -90,7 +91,7 @@ func (o *leasenodeOwner) OpenSession(ctx context.Context, req lease.OpenSessionR
 // them.
 func (o *leasenodeOwner) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
 	res, err := o.Client.Acquire(ctx, req)
-	if lease.RetryAfter(err) > 0 {
+	if protocol.RetryAfter(err) > 0 {
 		o.fleet.rejections.Add(1)
 	}
 	return res, err

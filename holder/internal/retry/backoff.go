@@ -6,7 +6,7 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/internal/protocol"
 )
 
 const (
@@ -92,7 +92,7 @@ func WaitForOwner(ctx context.Context, n int) bool {
 
 // Requested returns the retry delay that the server requested in err, plus up to 50% jitter, or 0.
 func Requested(err error) time.Duration {
-	d := lease.RetryAfter(err)
+	d := protocol.RetryAfter(err)
 	if d <= 0 {
 		return 0
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -27,7 +28,7 @@ func PurposeAfter(err error) Purpose {
 	switch {
 	case err == nil || lease.CodeOf(err) == lease.CodeHeld: // to go on waiting is no retry
 		return First
-	case lease.RetryAfter(err) > 0:
+	case protocol.RetryAfter(err) > 0:
 		return Deferred
 	default:
 		return Recovery

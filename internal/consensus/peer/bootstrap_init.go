@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -35,7 +36,7 @@ type Approval struct {
 // [*lease.InvalidError], [*lease.InitError], [lease.ErrUnavailable] while initial members are missing, and
 // [lease.ErrOutcomeUnknown]. If the cluster does not match req, the result still has its ID.
 func (p *Port) Init(ctx context.Context, req lease.InitRequest) (lease.InitResult, error) {
-	if err := req.Validate(); err != nil {
+	if err := protocol.ValidateInit(req); err != nil {
 		return lease.InitResult{}, err
 	}
 	if m := p.cfg.Identity.Current(); m.Exists() {

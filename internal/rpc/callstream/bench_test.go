@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/callstream"
+	"github.com/leasenode/leasenode/internal/rpc/streampb"
 )
 
 // BenchmarkCalls compares the transport overhead of unary calls and call streams over loopback.
@@ -23,7 +24,7 @@ func BenchmarkCalls(b *testing.B) {
 	s := &fakeServer{stream: replyWithoutRecording}
 	server := grpc.NewServer()
 	leasepb.RegisterLeaseServiceServer(server, s)
-	leasepb.RegisterCallStreamServiceServer(server, s)
+	streampb.RegisterCallStreamServiceServer(server, s)
 	served := make(chan struct{})
 	go func() { defer close(served); _ = server.Serve(l) }()
 	defer func() { server.Stop(); <-served }()

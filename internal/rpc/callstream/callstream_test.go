@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/rpc/streampb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
@@ -115,7 +116,7 @@ func TestStreamErrorMatchesUnaryError(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		err = stream.Send(&leasepb.ReplyBatch{Replies: []*leasepb.Reply{{Id: calls[0].GetId(), Status: failed}}})
+		err = stream.Send(&streampb.ReplyBatch{Replies: []*streampb.Reply{{Id: calls[0].GetId(), Status: failed}}})
 		if err != nil {
 			return err
 		}
@@ -267,7 +268,7 @@ func TestIneligibleCallsAreUnary(t *testing.T) {
 }
 
 func TestMalformedRepliesAreUnknown(t *testing.T) {
-	for name, reply := range map[string]*leasepb.Reply{
+	for name, reply := range map[string]*streampb.Reply{
 		"response":            {Response: []byte{0xff}},
 		"status":              {Status: []byte{0xff}},
 		"status without code": {Status: []byte{0x12, 1, 'x'}}, // only the message "x"
@@ -278,8 +279,8 @@ func TestMalformedRepliesAreUnknown(t *testing.T) {
 				return err
 			}
 			// The malformed reply follows one with an unknown ID, which the client must ignore.
-			malformed := &leasepb.Reply{Id: calls[0].GetId(), Response: reply.GetResponse(), Status: reply.GetStatus()}
-			err = stream.Send(&leasepb.ReplyBatch{Replies: []*leasepb.Reply{{Id: 1 << 60}, malformed}})
+			malformed := &streampb.Reply{Id: calls[0].GetId(), Response: reply.GetResponse(), Status: reply.GetStatus()}
+			err = stream.Send(&streampb.ReplyBatch{Replies: []*streampb.Reply{{Id: 1 << 60}, malformed}})
 			if err != nil {
 				return err
 			}

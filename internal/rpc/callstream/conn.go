@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/internal/rpc/streampb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
@@ -110,7 +110,7 @@ var errNoStreams = errors.New("the server accepts no call stream")
 // Unless cluster is nil, the call carries cluster.Expected, and the server's cluster ID is stored in cluster.Actual.
 func (c *Conn) invokeOnStream(
 	ctx context.Context,
-	method leasepb.Method,
+	method streampb.Method,
 	request, response proto.Message,
 	cluster *ClusterOption,
 ) (*stream, error) {
@@ -123,7 +123,7 @@ func (c *Conn) invokeOnStream(
 	}
 
 	call := &pending{
-		message: leasepb.Call{Method: method, Request: encoded, Flow: []byte(flow.Of(ctx))},
+		message: streampb.Call{Method: method, Request: encoded, Flow: []byte(flow.Of(ctx))},
 		done:    make(chan struct{}),
 	}
 	if parent := wire.Traceparent(ctx); parent != "" {
@@ -180,7 +180,7 @@ func (c *Conn) enqueue(call *pending) (*stream, error) {
 	s := newStream(c.detach)
 	s.add(call)
 	c.stream = s
-	c.streams.Go(func() { s.run(leasepb.NewCallStreamServiceClient(c.conn)) })
+	c.streams.Go(func() { s.run(streampb.NewCallStreamServiceClient(c.conn)) })
 	return s, nil
 }
 

@@ -22,6 +22,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/callstream"
+	"github.com/leasenode/leasenode/internal/rpc/streampb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
@@ -93,7 +94,7 @@ func runInBubble(t *testing.T, s *fakeServer) (*server, *callstream.Conn) {
 		PermitWithoutStream: true,
 	}))
 	leasepb.RegisterLeaseServiceServer(g, s)
-	leasepb.RegisterCallStreamServiceServer(g, s)
+	streampb.RegisterCallStreamServiceServer(g, s)
 	served := make(chan struct{})
 	go func() {
 		defer close(served)

@@ -8,13 +8,13 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/rpc/streampb"
 )
 
 // pending is a call on a client's [stream] that awaits its reply. It first waits in the stream's send queue.
 type pending struct {
 	deadline time.Time // zero for none; when the call is sent, the time that is left goes into message.TimeoutMs
-	message  leasepb.Call
+	message  streampb.Call
 
 	// The mutex of the stream guards these two fields.
 	sent      bool // the call was handed to gRPC
@@ -22,7 +22,7 @@ type pending struct {
 
 	// done is closed when the call completes. The fields below are then immutable.
 	done  chan struct{}
-	reply *leasepb.Reply
+	reply *streampb.Reply
 	err   error // set instead of reply
 }
 

@@ -7,8 +7,8 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/internal/rpc/streampb"
 )
 
 const (
@@ -29,7 +29,7 @@ type Unread interface {
 	Add(bytes int)
 	// Message returns replies as a message for [grpc.ServerStream], which counts until gRPC has
 	// written it to the connection.
-	Message(replies *leasepb.ReplyBatch) any
+	Message(replies *streampb.ReplyBatch) any
 }
 
 // replyQueue collects the replies of one stream on the server, and sends them in batches. It
@@ -46,14 +46,14 @@ type replyQueue struct {
 	unread Unread // nil if the replies are not counted
 
 	mu      sync.Mutex
-	queue   []*leasepb.Reply
+	queue   []*streampb.Reply
 	bytes   int // of queue
 	counted int // how much of bytes has been reported to unread
 }
 
-func bytesOf(reply *leasepb.Reply) int { return len(reply.GetResponse()) + len(reply.GetStatus()) }
+func bytesOf(reply *streampb.Reply) int { return len(reply.GetResponse()) + len(reply.GetStatus()) }
 
-func (q *replyQueue) add(reply *leasepb.Reply) {
+func (q *replyQueue) add(reply *streampb.Reply) {
 	q.mu.Lock()
 	q.queue = append(q.queue, reply)
 	q.bytes += bytesOf(reply)
@@ -84,7 +84,7 @@ func (q *replyQueue) report(change int) {
 // [Server.Stream] then fails too, and ends the stream.
 func (q *replyQueue) sendLoop(
 	ctx context.Context,
-	stream grpc.BidiStreamingServer[leasepb.CallBatch, leasepb.ReplyBatch],
+	stream grpc.BidiStreamingServer[streampb.CallBatch, streampb.ReplyBatch],
 ) {
 	for {
 		select {
@@ -113,8 +113,8 @@ func (q *replyQueue) sendLoop(
 
 // send sends message, which has that many bytes.
 func (q *replyQueue) send(
-	stream grpc.BidiStreamingServer[leasepb.CallBatch, leasepb.ReplyBatch],
-	message *leasepb.ReplyBatch,
+	stream grpc.BidiStreamingServer[streampb.CallBatch, streampb.ReplyBatch],
+	message *streampb.ReplyBatch,
 	bytes int,
 ) error {
 	if q.unread == nil || bytes < minCountedBytes {
@@ -134,7 +134,7 @@ func (q *replyQueue) drop() {
 }
 
 // next returns the next message and its size, or nil if there are no replies.
-func (q *replyQueue) next() (message *leasepb.ReplyBatch, bytes int) {
+func (q *replyQueue) next() (message *streampb.ReplyBatch, bytes int) {
 	q.mu.Lock()
 	if len(q.queue) == 0 {
 		q.mu.Unlock()
@@ -147,7 +147,7 @@ func (q *replyQueue) next() (message *leasepb.ReplyBatch, bytes int) {
 		n++
 	}
 
-	message = &leasepb.ReplyBatch{Replies: q.queue[:n:n]}
+	message = &streampb.ReplyBatch{Replies: q.queue[:n:n]}
 	q.queue = q.queue[n:]
 	if len(q.queue) == 0 {
 		q.queue = nil

@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/rpc/streampb"
 )
 
 const (
@@ -45,11 +45,11 @@ func (q *sendQueue) compact() {
 }
 
 // takeBatch removes the next batch, and marks its calls as sent. It returns nil if there is nothing to send.
-func (q *sendQueue) takeBatch() *leasepb.CallBatch {
-	var batch leasepb.CallBatch
+func (q *sendQueue) takeBatch() *streampb.CallBatch {
+	var batch streampb.CallBatch
 	n := min(len(q.cancels), MaxBatchCalls)
 	for _, id := range q.cancels[:n] {
-		batch.Calls = append(batch.Calls, &leasepb.Call{Id: id, Cancel: true})
+		batch.Calls = append(batch.Calls, &streampb.Call{Id: id, Cancel: true})
 	}
 	q.cancels = slices.Delete(q.cancels, 0, n)
 

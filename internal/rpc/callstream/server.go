@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/rpc/streampb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
@@ -39,7 +39,7 @@ const (
 
 // Handler serves a call within its deadline, if any. Its error should be a status. It must be safe
 // for concurrent use.
-type Handler func(ctx context.Context, call *leasepb.Call) (proto.Message, error)
+type Handler func(ctx context.Context, call *streampb.Call) (proto.Message, error)
 
 // Config configures a [Server]. Its functions receive the context of a stream.
 type Config struct {
@@ -57,16 +57,16 @@ type Config struct {
 
 // Server implements CallStreamService. It is safe for concurrent use.
 type Server struct {
-	leasepb.UnimplementedCallStreamServiceServer
+	streampb.UnimplementedCallStreamServiceServer
 	cfg Config
 }
 
 // NewServer returns a server with that configuration.
 func NewServer(cfg Config) *Server { return &Server{cfg: cfg} }
 
-// Stream implements leasepb.CallStreamServiceServer. When it returns, all calls of the stream
+// Stream implements streampb.CallStreamServiceServer. When it returns, all calls of the stream
 // have ended.
-func (s *Server) Stream(stream grpc.BidiStreamingServer[leasepb.CallBatch, leasepb.ReplyBatch]) error {
+func (s *Server) Stream(stream grpc.BidiStreamingServer[streampb.CallBatch, streampb.ReplyBatch]) error {
 	ctx, cancel := context.WithCancel(stream.Context())
 	calls := s.newCalls(stream.Context())
 	defer calls.replies.drop()
@@ -94,7 +94,7 @@ func (s *Server) Stream(stream grpc.BidiStreamingServer[leasepb.CallBatch, lease
 // receiveBatch starts the calls of batch. Each call takes one of the stream's MaxCalls slots until
 // its reply is sent. If too few are free, batch stays in memory for as long as the client reads no
 // replies, so it is accounted for with [Config.Queue].
-func (s *Server) receiveBatch(ctx context.Context, calls *serverCalls, batch *leasepb.CallBatch) error {
+func (s *Server) receiveBatch(ctx context.Context, calls *serverCalls, batch *streampb.CallBatch) error {
 	n := len(batch.GetCalls())
 	freeSlots := cap(calls.replies.slots) - len(calls.replies.slots)
 	if n > freeSlots {
@@ -145,12 +145,12 @@ func (s *Server) newCalls(ctx context.Context) *serverCalls {
 type job struct {
 	ctx    context.Context
 	cancel context.CancelFunc
-	call   *leasepb.Call
+	call   *streampb.Call
 }
 
 // receive starts call when there is a slot for it. If call is a cancellation, it cancels the
 // call of that id. The wait for a slot counts against the timeout.
-func (c *serverCalls) receive(ctx context.Context, call *leasepb.Call, arrived time.Time) {
+func (c *serverCalls) receive(ctx context.Context, call *streampb.Call, arrived time.Time) {
 	if call.GetCancel() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -175,7 +175,7 @@ func (c *serverCalls) receive(ctx context.Context, call *leasepb.Call, arrived t
 }
 
 // newJob gives call a context with its trace and its deadline, and registers it for cancellation.
-func (c *serverCalls) newJob(ctx context.Context, call *leasepb.Call, arrived time.Time) job {
+func (c *serverCalls) newJob(ctx context.Context, call *streampb.Call, arrived time.Time) job {
 	j := job{call: call}
 	ctx = wire.WithReceivedTraceparent(ctx, call.GetTraceparent())
 	// Free the traceparent and any unknown fields. A client can make them large, and no budget counts them.
@@ -250,16 +250,16 @@ func (c *serverCalls) runJob(j job) {
 }
 
 // runHandler runs the handler, and encodes its response or its error.
-func (c *serverCalls) runHandler(ctx context.Context, call *leasepb.Call) *leasepb.Reply {
+func (c *serverCalls) runHandler(ctx context.Context, call *streampb.Call) *streampb.Reply {
 	response, err := c.handle(ctx, call)
 	var encoded []byte
 	if err == nil {
 		encoded, err = proto.Marshal(response)
 	}
 	if err != nil {
-		return &leasepb.Reply{Id: call.GetId(), Status: encodeStatus(status.Convert(err))}
+		return &streampb.Reply{Id: call.GetId(), Status: encodeStatus(status.Convert(err))}
 	}
-	return &leasepb.Reply{Id: call.GetId(), Response: encoded}
+	return &streampb.Reply{Id: call.GetId(), Response: encoded}
 }
 
 // encodeStatus returns st for a reply. It is never empty: a reply without a status is a

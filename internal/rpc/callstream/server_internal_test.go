@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/rpc/streampb"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
@@ -21,11 +22,11 @@ import (
 
 // handleTestCall gives three methods a fixed behavior. Renew returns immediately, Forget blocks until it is canceled,
 // and Release fails with a message that is invalid UTF-8.
-func handleTestCall(ctx context.Context, call *leasepb.Call) (proto.Message, error) {
+func handleTestCall(ctx context.Context, call *streampb.Call) (proto.Message, error) {
 	switch call.GetMethod() {
-	case leasepb.Method_METHOD_RENEW:
+	case streampb.Method_METHOD_RENEW:
 		return &leasepb.Result{NowMs: 1}, nil
-	case leasepb.Method_METHOD_FORGET:
+	case streampb.Method_METHOD_FORGET:
 		<-ctx.Done()
 		return nil, ctx.Err()
 	default:
@@ -48,7 +49,7 @@ func newTestCalls(t *testing.T) (*serverCalls, context.Context) {
 }
 
 // nextReply returns the next reply, as if it had been sent.
-func nextReply(c *serverCalls) *leasepb.Reply {
+func nextReply(c *serverCalls) *streampb.Reply {
 	for {
 		c.replies.mu.Lock()
 		if len(c.replies.queue) > 0 {
@@ -69,12 +70,12 @@ func TestIDIsReusableAfterReply(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) { // virtual time, so no call times out
 		c, ctx := newTestCalls(t)
 		for id := range uint64(3000) {
-			c.receive(ctx, &leasepb.Call{Id: id, Method: leasepb.Method_METHOD_RENEW}, time.Now())
+			c.receive(ctx, &streampb.Call{Id: id, Method: streampb.Method_METHOD_RENEW}, time.Now())
 			if reply := nextReply(c); reply.GetId() != id || len(reply.GetResponse()) == 0 {
 				t.Fatalf("reply = %v, want a response to call %d", reply, id)
 			}
-			c.receive(ctx, &leasepb.Call{Id: id, Method: leasepb.Method_METHOD_FORGET, TimeoutMs: 3_600_000}, time.Now())
-			c.receive(ctx, &leasepb.Call{Id: id, Cancel: true}, time.Now())
+			c.receive(ctx, &streampb.Call{Id: id, Method: streampb.Method_METHOD_FORGET, TimeoutMs: 3_600_000}, time.Now())
+			c.receive(ctx, &streampb.Call{Id: id, Cancel: true}, time.Now())
 			var failed spb.Status
 			if err := proto.Unmarshal(nextReply(c).GetStatus(), &failed); err != nil || codes.Code(failed.GetCode()) == codes.DeadlineExceeded {
 				t.Fatalf("call %d was not cancelled: %v, %v", id, &failed, err)
@@ -94,7 +95,7 @@ func TestIdleWorkersExitAfterBurst(t *testing.T) {
 		const burst = 50
 		c, ctx := newTestCalls(t)
 		for id := range uint64(burst) {
-			c.receive(ctx, &leasepb.Call{Id: id, Method: leasepb.Method_METHOD_FORGET, TimeoutMs: 1}, time.Now())
+			c.receive(ctx, &streampb.Call{Id: id, Method: streampb.Method_METHOD_FORGET, TimeoutMs: 1}, time.Now())
 		}
 		time.Sleep(time.Millisecond)
 		synctest.Wait()
@@ -106,7 +107,7 @@ func TestIdleWorkersExitAfterBurst(t *testing.T) {
 		}
 		for id := range uint64(burst) {
 			time.Sleep(time.Second)
-			c.receive(ctx, &leasepb.Call{Id: id, Method: leasepb.Method_METHOD_RENEW}, time.Now())
+			c.receive(ctx, &streampb.Call{Id: id, Method: streampb.Method_METHOD_RENEW}, time.Now())
 			synctest.Wait()
 			nextReply(c)
 		}
@@ -120,7 +121,7 @@ func TestIdleWorkersExitAfterBurst(t *testing.T) {
 // without a status would mean success.
 func TestFailureStatusIsNeverEmpty(t *testing.T) {
 	c, ctx := newTestCalls(t)
-	c.receive(ctx, &leasepb.Call{Id: 1, Method: leasepb.Method_METHOD_RELEASE}, time.Now())
+	c.receive(ctx, &streampb.Call{Id: 1, Method: streampb.Method_METHOD_RELEASE}, time.Now())
 	reply := nextReply(c)
 	var failed spb.Status
 	if err := proto.Unmarshal(reply.GetStatus(), &failed); err != nil || codes.Code(failed.GetCode()) != codes.Aborted || failed.GetMessage() != "\uFFFD" {

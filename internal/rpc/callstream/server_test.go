@@ -18,6 +18,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/callstream"
+	"github.com/leasenode/leasenode/internal/rpc/streampb"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
@@ -27,19 +28,19 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 //
 // Most tests set stream to replyToAll or silent, make calls with renew, and then check counts.
 type fakeServer struct {
-	leasepb.UnimplementedCallStreamServiceServer
+	streampb.UnimplementedCallStreamServiceServer
 	leasepb.UnimplementedLeaseServiceServer
 	stream   func(*fakeServer, bidi) error // nil for a server without call streams
 	renewErr error
 
 	mu       sync.Mutex
-	messages [][]*leasepb.Call // in order of arrival
+	messages [][]*streampb.Call // in order of arrival
 	streams  int
 	unary    int
 	ended    int // streams
 }
 
-type bidi = grpc.BidiStreamingServer[leasepb.CallBatch, leasepb.ReplyBatch]
+type bidi = grpc.BidiStreamingServer[streampb.CallBatch, streampb.ReplyBatch]
 
 func (s *fakeServer) Stream(stream bidi) error {
 	s.locked(func() { s.streams++ })
@@ -70,7 +71,7 @@ func (s *fakeServer) locked(do func()) {
 }
 
 // sent returns the messages received.
-func (s *fakeServer) sent() [][]*leasepb.Call {
+func (s *fakeServer) sent() [][]*streampb.Call {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Clone(s.messages)
@@ -96,7 +97,7 @@ func (s *fakeServer) counts() counts {
 }
 
 // receive reads and records the next message.
-func (s *fakeServer) receive(stream bidi) ([]*leasepb.Call, error) {
+func (s *fakeServer) receive(stream bidi) ([]*streampb.Call, error) {
 	message, err := stream.Recv()
 	if err != nil {
 		return nil, err
@@ -109,7 +110,7 @@ func (s *fakeServer) receive(stream bidi) ([]*leasepb.Call, error) {
 }
 
 // replyTo returns the reply to a renewal, which echoes its key.
-func replyTo(call *leasepb.Call) *leasepb.Reply {
+func replyTo(call *streampb.Call) *streampb.Reply {
 	var request leasepb.RenewRequest
 	if err := proto.Unmarshal(call.GetRequest(), &request); err != nil {
 		panic(err)
@@ -118,7 +119,7 @@ func replyTo(call *leasepb.Call) *leasepb.Reply {
 	if err != nil {
 		panic(err)
 	}
-	return &leasepb.Reply{Id: call.GetId(), Response: response}
+	return &streampb.Reply{Id: call.GetId(), Response: response}
 }
 
 // replyToAll replies to the calls of each message in reverse order.
@@ -134,8 +135,8 @@ func replyToAll(s *fakeServer, stream bidi) error {
 	}
 }
 
-func repliesTo(calls []*leasepb.Call) *leasepb.ReplyBatch {
-	var replies leasepb.ReplyBatch
+func repliesTo(calls []*streampb.Call) *streampb.ReplyBatch {
+	var replies streampb.ReplyBatch
 	for _, call := range slices.Backward(calls) {
 		if !call.GetCancel() {
 			replies.Replies = append(replies.Replies, replyTo(call))
@@ -164,7 +165,7 @@ func startServer(t *testing.T, s *fakeServer) *callstream.Conn {
 	}))
 	leasepb.RegisterLeaseServiceServer(server, s)
 	if s.stream != nil {
-		leasepb.RegisterCallStreamServiceServer(server, s)
+		streampb.RegisterCallStreamServiceServer(server, s)
 	}
 	served := make(chan struct{})
 	go func() {

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/internal/rpc/streampb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
@@ -123,7 +123,7 @@ func (s *stream) failLocked(call *pending, err error) {
 }
 
 // run sends and receives until the stream has ended.
-func (s *stream) run(service leasepb.CallStreamServiceClient) {
+func (s *stream) run(service streampb.CallStreamServiceClient) {
 	defer s.cancel()
 	grpcStream, err := service.Stream(s.ctx)
 	if err != nil {
@@ -169,7 +169,7 @@ func (s *stream) end(streamErr error) {
 }
 
 // receiveLoop receives replies until the stream ends, and returns the reason.
-func (s *stream) receiveLoop(grpcStream grpc.BidiStreamingClient[leasepb.CallBatch, leasepb.ReplyBatch]) error {
+func (s *stream) receiveLoop(grpcStream grpc.BidiStreamingClient[streampb.CallBatch, streampb.ReplyBatch]) error {
 	for {
 		replies, err := grpcStream.Recv()
 		if errors.Is(err, io.EOF) { // a clean end is still a failure for any call that has no reply
@@ -183,7 +183,7 @@ func (s *stream) receiveLoop(grpcStream grpc.BidiStreamingClient[leasepb.CallBat
 }
 
 // receive completes the calls to which replies belong.
-func (s *stream) receive(replies []*leasepb.Reply) {
+func (s *stream) receive(replies []*streampb.Reply) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.replied = true
@@ -200,7 +200,7 @@ func (s *stream) receive(replies []*leasepb.Reply) {
 }
 
 // sendLoop sends calls and cancellations until the stream ends. It closes an idle stream.
-func (s *stream) sendLoop(grpcStream grpc.BidiStreamingClient[leasepb.CallBatch, leasepb.ReplyBatch]) {
+func (s *stream) sendLoop(grpcStream grpc.BidiStreamingClient[streampb.CallBatch, streampb.ReplyBatch]) {
 	idle := time.NewTimer(idleTime)
 	defer idle.Stop()
 	probeDelay := probeInterval
@@ -219,7 +219,7 @@ func (s *stream) sendLoop(grpcStream grpc.BidiStreamingClient[leasepb.CallBatch,
 			idle.Reset(idleTime)
 		case <-probe:
 			if !s.hasReplied() {
-				_ = grpcStream.Send(&leasepb.CallBatch{}) // receiveLoop gets the reason for a failure
+				_ = grpcStream.Send(&streampb.CallBatch{}) // receiveLoop gets the reason for a failure
 				probeDelay *= 2
 				probe = time.After(probeDelay)
 			}
@@ -232,7 +232,7 @@ func (s *stream) sendLoop(grpcStream grpc.BidiStreamingClient[leasepb.CallBatch,
 }
 
 // flush sends batches until the queue is empty.
-func (s *stream) flush(grpcStream grpc.BidiStreamingClient[leasepb.CallBatch, leasepb.ReplyBatch]) error {
+func (s *stream) flush(grpcStream grpc.BidiStreamingClient[streampb.CallBatch, streampb.ReplyBatch]) error {
 	runtime.Gosched() // lets concurrent callers add their calls
 	for batch := s.takeBatch(); batch != nil; batch = s.takeBatch() {
 		if err := grpcStream.Send(batch); err != nil {
@@ -257,7 +257,7 @@ func (s *stream) endIfIdle() bool {
 
 // takeBatch returns the next message and marks its calls as sent. It returns nil if there is nothing to
 // send.
-func (s *stream) takeBatch() *leasepb.CallBatch {
+func (s *stream) takeBatch() *streampb.CallBatch {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.queue.takeBatch()

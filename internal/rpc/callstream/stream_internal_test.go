@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/rpc/streampb"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
@@ -20,7 +20,7 @@ import (
 func unconnectedStream() *stream { return newStream(func(*stream, error) {}) }
 
 func newPending() *pending {
-	return &pending{message: leasepb.Call{Request: make([]byte, 100)}, done: make(chan struct{})}
+	return &pending{message: streampb.Call{Request: make([]byte, 100)}, done: make(chan struct{})}
 }
 
 // While nothing can be sent, 10,000 calls time out behind one that is still waiting. They must not pile up in the
@@ -91,7 +91,7 @@ func TestStreamClosesOnlyWhenIdle(t *testing.T) {
 			t.Error("the stream closed with a call in flight")
 		}
 	}
-	s.receive([]*leasepb.Reply{{Id: call.message.GetId()}})
+	s.receive([]*streampb.Reply{{Id: call.message.GetId()}})
 	if !s.endIfIdle() || s.add(newPending()) {
 		t.Error("the idle stream is still open, or accepts calls")
 	}
@@ -99,20 +99,20 @@ func TestStreamClosesOnlyWhenIdle(t *testing.T) {
 
 // slowStream is a gRPC stream whose Recv outlasts its context: it returns only when the test also closes end.
 type slowStream struct {
-	leasepb.CallStreamServiceClient
-	grpc.BidiStreamingClient[leasepb.CallBatch, leasepb.ReplyBatch]
+	streampb.CallStreamServiceClient
+	grpc.BidiStreamingClient[streampb.CallBatch, streampb.ReplyBatch]
 	ctx context.Context
 	end chan struct{}
 }
 
-func (s *slowStream) Stream(ctx context.Context, _ ...grpc.CallOption) (grpc.BidiStreamingClient[leasepb.CallBatch, leasepb.ReplyBatch], error) {
+func (s *slowStream) Stream(ctx context.Context, _ ...grpc.CallOption) (grpc.BidiStreamingClient[streampb.CallBatch, streampb.ReplyBatch], error) {
 	s.ctx = ctx
 	return s, nil
 }
 
 func (s *slowStream) Context() context.Context { return s.ctx }
 
-func (s *slowStream) Recv() (*leasepb.ReplyBatch, error) {
+func (s *slowStream) Recv() (*streampb.ReplyBatch, error) {
 	<-s.ctx.Done()
 	<-s.end
 	return nil, s.ctx.Err()

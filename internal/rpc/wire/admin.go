@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -16,12 +17,12 @@ func EvictToProto(r lease.EvictRequest) *leasepb.EvictRequest {
 }
 
 // EvictFromProto converts p, or returns an [*lease.InvalidError].
-func EvictFromProto(p *leasepb.EvictRequest) (lease.Mutation, error) {
+func EvictFromProto(p *leasepb.EvictRequest) (protocol.Mutation, error) {
 	r := lease.EvictRequest{Key: p.GetKey(), Epoch: p.GetEpoch(), Mode: lease.EvictAtEnd, By: p.GetBy()}
 	if p.GetNow() {
 		r.Mode = lease.EvictNow
 	}
-	m := r.Mutation()
+	m := protocol.MutationOf(r)
 	return m, m.Validate()
 }
 
@@ -39,15 +40,15 @@ func RetireToProto(r lease.RetireRequest) *leasepb.RetireRequest {
 }
 
 // RetireFromProto returns a function that builds and validates the mutation for one key of p.
-func RetireFromProto(p *leasepb.RetireRequest) func(key string) (lease.Mutation, error) {
+func RetireFromProto(p *leasepb.RetireRequest) func(key string) (protocol.Mutation, error) {
 	// r is a request for a single key, which each call of the function fills in.
 	r := lease.RetireRequest{Keys: []string{""}, Mode: lease.RetireFree, By: p.GetBy()}
 	if p.GetWithFloor() {
 		r.Mode = lease.RetireWithFloor
 	}
-	return func(key string) (lease.Mutation, error) {
+	return func(key string) (protocol.Mutation, error) {
 		r.Keys[0] = key
-		m := r.Mutations()[0]
+		m := protocol.RetireMutations(r)[0]
 		return m, m.Validate()
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/genproto/googleapis/rpc/code"
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -42,7 +43,7 @@ func TestReasonsAreDocumented(t *testing.T) {
 	for _, err := range []error{
 		lease.ErrUnavailable, lease.ErrOutcomeUnknown, lease.ErrUnauthenticated, &lease.SessionLostError{},
 		&lease.HeldError{}, &lease.LostError{}, &lease.InvalidError{}, &lease.ExhaustedError{Key: "k"}, &lease.NotWaitingError{},
-		&lease.CompactedError{}, &lease.WatchTooSlowError{}, &lease.MemberError{}, &lease.ForbiddenError{}, &lease.InUseError{},
+		&lease.CompactedError{}, &protocol.WatchTooSlowError{}, &lease.MemberError{}, &lease.ForbiddenError{}, &lease.InUseError{},
 		&lease.RestoringError{}, &lease.RestoreError{}, &lease.InitError{}, &lease.NotSupportedError{}, &lease.WrongClusterError{},
 	} {
 		st := wire.StatusOf(err, wire.Leader{})

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -80,7 +81,7 @@ func FailureToProto(err error) *leasepb.Failure {
 		exhausted       *lease.ExhaustedError
 		notWaiting      *lease.NotWaitingError
 		compacted       *lease.CompactedError
-		tooSlow         *lease.WatchTooSlowError
+		tooSlow         *protocol.WatchTooSlowError
 		member          *lease.MemberError
 		forbidden       *lease.ForbiddenError
 		inUse           *lease.InUseError
@@ -187,7 +188,7 @@ func FailureFromProto(f *leasepb.Failure, effect Effect) error {
 	case lease.CodeHeld:
 		if record, remaining, err := leaseFromProto(f.GetRecord()); err == nil {
 			// The position is only displayed, so clamp it instead of failing.
-			queuePosition := int(min(max(f.GetQueuePosition(), 0), lease.MaxWaitersPerKey))
+			queuePosition := int(min(max(f.GetQueuePosition(), 0), protocol.MaxWaitersPerKey))
 			return &lease.HeldError{Record: record, Remaining: remaining, QueuePosition: queuePosition}
 		}
 	case lease.CodeLost:
@@ -225,7 +226,7 @@ func FailureFromProto(f *leasepb.Failure, effect Effect) error {
 		}
 	case lease.CodeWatchTooSlow:
 		if last, ok := positionFromMetadata(f.GetMetadata()); ok {
-			return &lease.WatchTooSlowError{Last: last}
+			return &protocol.WatchTooSlowError{Last: last}
 		}
 	case lease.CodeMemberRejected:
 		m := f.GetMetadata()

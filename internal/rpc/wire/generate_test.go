@@ -5,6 +5,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -15,7 +16,7 @@ func keys() *rapid.Generator[string] {
 }
 
 func instants() *rapid.Generator[lease.Instant] {
-	return rapid.Map(rapid.Int64Range(0, 1<<42), lease.InstantFromMillis)
+	return rapid.Map(rapid.Int64Range(0, 1<<42), protocol.InstantFromMillis)
 }
 
 // walls generates wall-clock times, including the zero time.
@@ -81,7 +82,7 @@ func typedErrors() *rapid.Generator[error] {
 			oldest := lease.Position{ClusterID: after.ClusterID, Index: rapid.Uint64().Draw(t, "oldest")}
 			return &lease.CompactedError{After: after, Oldest: oldest}
 		case 4:
-			return &lease.WatchTooSlowError{Last: positions().Draw(t, "last")}
+			return &protocol.WatchTooSlowError{Last: positions().Draw(t, "last")}
 		case 5:
 			return &lease.NotWaitingError{Key: rapid.String().Draw(t, "key"), Owner: rapid.String().Draw(t, "owner")}
 		default:

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
+	"github.com/leasenode/leasenode/internal/rpc/streampb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -40,7 +42,7 @@ func must[M any](m M, err error) M {
 }
 
 func goldenMutations() []golden {
-	acquire := lease.Mutation{
+	acquire := protocol.Mutation{
 		Op:         lease.OpAcquire,
 		Key:        "orgs/é",
 		Owner:      "host-1",
@@ -49,7 +51,7 @@ func goldenMutations() []golden {
 		Attributes: map[string]string{"addr": "10.0.0.1:80", "version": "1.2"},
 	}
 
-	poll := lease.Poll{Mutation: acquire, Wait: 9500 * time.Millisecond, Waited: 41 * time.Second}
+	poll := protocol.Poll{Mutation: acquire, Wait: 9500 * time.Millisecond, Waited: 41 * time.Second}
 	renew := lease.RenewRequest{Key: "k", Owner: "o", Epoch: lease.MaxEpoch, TTL: lease.MaxTTL}
 	release := lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 300}
 	delayed := lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 300, Keep: lease.MaxTTL}
@@ -72,16 +74,16 @@ func goldenMutations() []golden {
 				Attributes: acquire.Attributes,
 			})),
 			wire.PollFromProto,
-			lease.Poll{Mutation: acquire},
+			protocol.Poll{Mutation: acquire},
 		),
 		message("acquire, waiting", must(wire.PollToProto(poll)), wire.PollFromProto, poll),
 		message(
 			"acquire, bare",
 			must(wire.AcquireToProto(lease.AcquireRequest{Key: "k", Owner: "o", TTL: lease.MinTTL})),
 			wire.PollFromProto,
-			lease.Poll{Mutation: lease.Mutation{Op: lease.OpAcquire, Key: "k", Owner: "o", TTL: lease.MinTTL}},
+			protocol.Poll{Mutation: protocol.Mutation{Op: lease.OpAcquire, Key: "k", Owner: "o", TTL: lease.MinTTL}},
 		),
-		message("renew", must(wire.RenewToProto(renew)), wire.RenewFromProto, renew.Mutation()),
+		message("renew", must(wire.RenewToProto(renew)), wire.RenewFromProto, protocol.MutationOf(renew)),
 		fieldsOnly("renew, many", &leasepb.BatchRenewRequest{
 			Renewals: []*leasepb.RenewRequest{must(wire.RenewToProto(renew)), must(wire.RenewToProto(renew))},
 		}),
@@ -91,7 +93,7 @@ func goldenMutations() []golden {
 		fieldsOnly("release, many", &leasepb.BatchReleaseRequest{
 			Releases: []*leasepb.ReleaseRequest{wire.ReleaseToProto(release), wire.ReleaseToProto(release)},
 		}),
-		message("forget", wire.ForgetToProto(forget), wire.ForgetFromProto, forget.Mutation()),
+		message("forget", wire.ForgetToProto(forget), wire.ForgetFromProto, protocol.MutationOf(forget)),
 	}
 }
 
@@ -135,8 +137,8 @@ func goldenSessions() []golden {
 	}
 
 	return []golden{
-		message("open session", must(wire.OpenSessionToProto(open)), wire.OpenSessionFromProto, open.Mutation()),
-		message("attach", must(wire.RenewToProto(attach)), wire.RenewFromProto, attach.Mutation()),
+		message("open session", must(wire.OpenSessionToProto(open)), wire.OpenSessionFromProto, protocol.MutationOf(open)),
+		message("attach", must(wire.RenewToProto(attach)), wire.RenewFromProto, protocol.MutationOf(attach)),
 		message("renew session", wire.RenewSessionToProto(renew), wire.RenewSessionFromProto, renew),
 		message("list sessions", must(wire.SessionsToProto(list)), wire.SessionsFromProto, list),
 		message("session result", renewed, wire.SessionResultFromProto, result),
@@ -156,7 +158,7 @@ func goldenAdmin() []golden {
 	late := lease.EvictRequest{Key: "k", Epoch: 300, Mode: lease.EvictAtEnd}
 	retire := lease.RetireRequest{Keys: []string{"k", "j"}, Mode: lease.RetireWithFloor, By: "ops"}
 	// RetireFromProto returns a function that makes the mutation for one key. Compare that of the second key.
-	readRetire := func(p *leasepb.RetireRequest) (lease.Mutation, error) {
+	readRetire := func(p *leasepb.RetireRequest) (protocol.Mutation, error) {
 		return wire.RetireFromProto(p)(p.GetKeys()[1])
 	}
 
@@ -166,12 +168,12 @@ func goldenAdmin() []golden {
 	restoring := wire.ProgressToProto(progress)
 	restoring.Leader = leader
 	return []golden{
-		message("evict now", wire.EvictToProto(evict), wire.EvictFromProto, evict.Mutation()),
-		message("evict", wire.EvictToProto(late), wire.EvictFromProto, late.Mutation()),
+		message("evict now", wire.EvictToProto(evict), wire.EvictFromProto, protocol.MutationOf(evict)),
+		message("evict", wire.EvictToProto(late), wire.EvictFromProto, protocol.MutationOf(late)),
 		fieldsOnly("evicted", wire.MutationResultToProto(lease.Result{
 			Record: lease.Record{Key: "k", Epoch: 3, Evicted: true},
 		})),
-		message("retire", wire.RetireToProto(retire), readRetire, retire.Mutations()[1]),
+		message("retire", wire.RetireToProto(retire), readRetire, protocol.RetireMutations(retire)[1]),
 		fieldsOnly("retired", &leasepb.BatchResponse{
 			Results: []*leasepb.BatchResult{
 				{Result: &leasepb.BatchResult_Error{Error: wire.FailureToProto(&lease.InUseError{Key: "k"})}},
@@ -224,24 +226,24 @@ func goldenReads() []golden {
 		fieldsOnly("get settings", &leasepb.GetSettingsRequest{}),
 		fieldsOnly("change settings", &leasepb.ChangeSettingsRequest{Settings: map[string]uint64{"max-keys": 1 << 40}}),
 		message("a change of the members", wire.MemberChangeToProto(change), wire.MemberChangeFromProto, change),
-		fieldsOnly("a batch of calls", &leasepb.CallBatch{Calls: []*leasepb.Call{
-			{Id: 300, Method: leasepb.Method_METHOD_RENEW, TimeoutMs: 2000, Request: []byte("request")},
+		fieldsOnly("a batch of calls", &streampb.CallBatch{Calls: []*streampb.Call{
+			{Id: 300, Method: streampb.Method_METHOD_RENEW, TimeoutMs: 2000, Request: []byte("request")},
 			{Id: 299, Cancel: true},
 		}}),
-		fieldsOnly("call with a cluster ID", &leasepb.Call{Id: 1, ClusterId: []byte("c1")}),
-		fieldsOnly("forwarded call with a flow", &leasepb.Call{Id: 1, Flow: []byte("a")}),
-		fieldsOnly("reply with a cluster ID", &leasepb.Reply{Id: 1, ClusterId: "c1"}),
+		fieldsOnly("call with a cluster ID", &streampb.Call{Id: 1, ClusterId: []byte("c1")}),
+		fieldsOnly("forwarded call with a flow", &streampb.Call{Id: 1, Flow: []byte("a")}),
+		fieldsOnly("reply with a cluster ID", &streampb.Reply{Id: 1, ClusterId: "c1"}),
 		fieldsOnly("leader with an applied index", &leasepb.Leader{Id: "n1", AppliedIndex: new(uint64(7))}),
-		fieldsOnly("a call that is traced", &leasepb.CallBatch{Calls: []*leasepb.Call{
+		fieldsOnly("a call that is traced", &streampb.CallBatch{Calls: []*streampb.Call{
 			{
 				Id:          1,
-				Method:      leasepb.Method_METHOD_GET,
+				Method:      streampb.Method_METHOD_GET,
 				Request:     []byte("request"),
 				Traceparent: []byte("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"),
 			},
 		}}),
-		fieldsOnly("a batch of replies", &leasepb.ReplyBatch{
-			Replies: []*leasepb.Reply{{Id: 300, Response: []byte("response")}, {Id: 301, Status: []byte("status")}},
+		fieldsOnly("a batch of replies", &streampb.ReplyBatch{
+			Replies: []*streampb.Reply{{Id: 300, Response: []byte("response")}, {Id: 301, Status: []byte("status")}},
 		}),
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -25,7 +26,7 @@ var (
 		Key:              "orgs/é",
 		Owner:            "host-1",
 		Epoch:            300,
-		LeaseUntil:       lease.InstantFromMillis(1_764_000_090_123),
+		LeaseUntil:       protocol.InstantFromMillis(1_764_000_090_123),
 		ForgottenAtEpoch: 299,
 		Evicted:          true,
 		Session:          5,
@@ -33,7 +34,7 @@ var (
 	}
 	goldenResult = lease.Result{
 		Record:    goldenRecord,
-		Now:       lease.InstantFromMillis(1_764_000_000_123),
+		Now:       protocol.InstantFromMillis(1_764_000_000_123),
 		Remaining: 90 * time.Second,
 		Changed:   true,
 	}
@@ -289,7 +290,7 @@ func goldenFailures() []golden {
 			After:  goldenPosition,
 			Oldest: lease.Position{ClusterID: goldenPosition.ClusterID, Index: 1<<40 + 1},
 		}),
-		failure("watch too slow", &lease.WatchTooSlowError{Last: goldenPosition}),
+		failure("watch too slow", &protocol.WatchTooSlowError{Last: goldenPosition}),
 		plain("unavailable", lease.ErrUnavailable),
 		plain("outcome unknown", lease.ErrOutcomeUnknown),
 	}

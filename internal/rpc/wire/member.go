@@ -2,6 +2,7 @@ package wire
 
 import (
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -13,5 +14,5 @@ func MemberChangeToProto(c lease.MemberChange) *leasepb.ChangeMemberRequest {
 // MemberChangeFromProto converts p, or returns an [*lease.InvalidError].
 func MemberChangeFromProto(p *leasepb.ChangeMemberRequest) (lease.MemberChange, error) {
 	c := lease.MemberChange{Action: lease.MemberAction(p.GetAction()), ID: p.GetId()}
-	return c, c.Validate()
+	return c, protocol.ValidateMemberChange(c)
 }

@@ -6,6 +6,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -18,13 +19,13 @@ func GetToProto(r lease.GetRequest) *leasepb.GetRequest {
 // invalid request.
 func GetFromProto(p *leasepb.GetRequest) (lease.GetRequest, error) {
 	r := lease.GetRequest{Key: p.GetKey(), Consistency: consistencyOf(p)}
-	return r, lease.ValidateKey(r.Key)
+	return r, protocol.ValidateKey(r.Key)
 }
 
 // ListToProto converts r. It rejects a prefix, page size or token that protobuf cannot represent;
 // the server validates the rest.
 func ListToProto(r lease.ListRequest) (*leasepb.ListRequest, error) {
-	if err := cmp.Or(lease.ValidatePrefix(r.Prefix), checkPaging(r.PageSize, r.PageToken)); err != nil {
+	if err := cmp.Or(protocol.ValidatePrefix(r.Prefix), checkPaging(r.PageSize, r.PageToken)); err != nil {
 		return nil, err
 	}
 	return &leasepb.ListRequest{
@@ -44,17 +45,17 @@ func ListFromProto(p *leasepb.ListRequest) (lease.ListRequest, error) {
 	if p.GetHeldOnly() {
 		r.Selection = lease.HeldOnly
 	}
-	if err := lease.ValidatePrefix(r.Prefix); err != nil {
+	if err := protocol.ValidatePrefix(r.Prefix); err != nil {
 		return lease.ListRequest{}, err
 	}
 	var err error
-	r.PageSize, err = lease.PageSize(int(p.GetPageSize()))
+	r.PageSize, err = protocol.PageSize(int(p.GetPageSize()))
 	return r, err
 }
 
 // HistoryToProto converts r, as [ListToProto] does.
 func HistoryToProto(r lease.HistoryRequest) (*leasepb.HistoryRequest, error) {
-	if err := cmp.Or(r.Validate(), checkPaging(r.PageSize, r.PageToken)); err != nil {
+	if err := cmp.Or(protocol.ValidateHistory(r), checkPaging(r.PageSize, r.PageToken)); err != nil {
 		return nil, err
 	}
 	return &leasepb.HistoryRequest{
@@ -77,11 +78,11 @@ func HistoryFromProto(p *leasepb.HistoryRequest) (lease.HistoryRequest, error) {
 		Consistency: consistencyOf(p),
 		PageToken:   p.GetPageToken(),
 	}
-	if err := r.Validate(); err != nil {
+	if err := protocol.ValidateHistory(r); err != nil {
 		return lease.HistoryRequest{}, err
 	}
 	var err error
-	r.PageSize, err = lease.PageSize(int(p.GetPageSize()))
+	r.PageSize, err = protocol.PageSize(int(p.GetPageSize()))
 	return r, err
 }
 
@@ -89,7 +90,7 @@ func checkPaging(size int, token string) error {
 	if !utf8.ValidString(token) {
 		return ErrPageToken(token)
 	}
-	_, err := lease.PageSize(size)
+	_, err := protocol.PageSize(size)
 	return err
 }
 

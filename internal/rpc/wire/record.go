@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -98,7 +99,7 @@ func instantFromProto(field string, ms float64) (lease.Instant, error) {
 	if math.IsNaN(ms) || math.Abs(ms) > float64(maxMillis) {
 		return 0, fmt.Errorf("%s %v is outside the range of the cluster clock", field, ms)
 	}
-	return lease.InstantFromMillis(int64(ms)), nil
+	return protocol.InstantFromMillis(int64(ms)), nil
 }
 
 func remainingFromProto(ms int64) (time.Duration, error) {

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -26,7 +27,7 @@ func ErrRequestTooLarge() error {
 
 // AcquireToProto converts r, or returns an [*lease.InvalidError].
 func AcquireToProto(r lease.AcquireRequest) (*leasepb.AcquireRequest, error) {
-	if err := r.Mutation().Validate(); err != nil {
+	if err := protocol.MutationOf(r).Validate(); err != nil {
 		return nil, err
 	}
 	return &leasepb.AcquireRequest{
@@ -39,8 +40,8 @@ func AcquireToProto(r lease.AcquireRequest) (*leasepb.AcquireRequest, error) {
 }
 
 // AcquireFromProto converts p, or returns an [*lease.InvalidError].
-func AcquireFromProto(p *leasepb.AcquireRequest) (lease.Mutation, error) {
-	m := lease.Mutation{
+func AcquireFromProto(p *leasepb.AcquireRequest) (protocol.Mutation, error) {
+	m := protocol.Mutation{
 		Op:         lease.OpAcquire,
 		Key:        p.GetKey(),
 		Owner:      p.GetOwner(),
@@ -48,9 +49,9 @@ func AcquireFromProto(p *leasepb.AcquireRequest) (lease.Mutation, error) {
 		Attributes: p.GetAttributes(),
 	}
 	var err error
-	m.TTL, err = lease.TTLFromMillis(int64(p.GetTtlMs()))
+	m.TTL, err = protocol.TTLFromMillis(int64(p.GetTtlMs()))
 	if err != nil {
-		return lease.Mutation{}, err
+		return protocol.Mutation{}, err
 	}
 	return m, m.Validate()
 }
@@ -58,7 +59,7 @@ func AcquireFromProto(p *leasepb.AcquireRequest) (lease.Mutation, error) {
 // PollToProto converts an acquire that may wait for its key, or returns an [*lease.InvalidError]. A client
 // waits with a series of such requests, called polls. Wait is how long this poll may wait, and Waited is how
 // long the earlier ones have. Both are rounded down to milliseconds.
-func PollToProto(p lease.Poll) (*leasepb.AcquireRequest, error) {
+func PollToProto(p protocol.Poll) (*leasepb.AcquireRequest, error) {
 	m := p.Mutation
 	req, err := AcquireToProto(lease.AcquireRequest{
 		Key:        m.Key,
@@ -77,29 +78,29 @@ func PollToProto(p lease.Poll) (*leasepb.AcquireRequest, error) {
 }
 
 // PollFromProto converts p, or returns an [*lease.InvalidError]. Wait is 0 if p does not wait.
-func PollFromProto(p *leasepb.AcquireRequest) (lease.Poll, error) {
+func PollFromProto(p *leasepb.AcquireRequest) (protocol.Poll, error) {
 	m, err := AcquireFromProto(p)
 	if err != nil {
-		return lease.Poll{}, err
+		return protocol.Poll{}, err
 	}
 	if p.GetWaitMs() == 0 && p.GetWaitedMs() == 0 {
-		return lease.Poll{Mutation: m}, nil
+		return protocol.Poll{Mutation: m}, nil
 	}
 
-	poll := lease.Poll{Mutation: m}
+	poll := protocol.Poll{Mutation: m}
 	poll.Wait, err = waitFromMillis("wait", p.GetWaitMs())
 	if err != nil {
-		return lease.Poll{}, err
+		return protocol.Poll{}, err
 	}
 
 	poll.Waited, err = waitFromMillis("waited", p.GetWaitedMs())
 	if err != nil {
-		return lease.Poll{}, err
+		return protocol.Poll{}, err
 	}
 	return poll, poll.Validate()
 }
 
-// waitFromMillis rejects a duration that is out of range. [lease.Poll.Validate] checks the other
+// waitFromMillis rejects a duration that is out of range. [protocol.Poll.Validate] checks the other
 // limits.
 func waitFromMillis(field string, ms int32) (time.Duration, error) {
 	if ms < 0 || int64(ms) > lease.MaxWait.Milliseconds() {
@@ -114,7 +115,7 @@ func waitFromMillis(field string, ms int32) (time.Duration, error) {
 
 // RenewToProto converts r, as [AcquireToProto] does.
 func RenewToProto(r lease.RenewRequest) (*leasepb.RenewRequest, error) {
-	if err := r.Mutation().Validate(); err != nil {
+	if err := protocol.MutationOf(r).Validate(); err != nil {
 		return nil, err
 	}
 	return &leasepb.RenewRequest{
@@ -127,8 +128,8 @@ func RenewToProto(r lease.RenewRequest) (*leasepb.RenewRequest, error) {
 }
 
 // RenewFromProto converts p, or returns an [*lease.InvalidError].
-func RenewFromProto(p *leasepb.RenewRequest) (lease.Mutation, error) {
-	m := lease.Mutation{
+func RenewFromProto(p *leasepb.RenewRequest) (protocol.Mutation, error) {
+	m := protocol.Mutation{
 		Op:      lease.OpRenew,
 		Key:     p.GetKey(),
 		Owner:   p.GetOwner(),
@@ -136,9 +137,9 @@ func RenewFromProto(p *leasepb.RenewRequest) (lease.Mutation, error) {
 		Session: lease.SessionID(p.GetSession()),
 	}
 	var err error
-	m.TTL, err = lease.TTLFromMillis(int64(p.GetTtlMs()))
+	m.TTL, err = protocol.TTLFromMillis(int64(p.GetTtlMs()))
 	if err != nil {
-		return lease.Mutation{}, err
+		return protocol.Mutation{}, err
 	}
 	return m, m.Validate()
 }
@@ -157,16 +158,16 @@ func ReleaseToProto(r lease.ReleaseRequest) *leasepb.ReleaseRequest {
 
 // ReleaseFromProto converts p, or returns an [*lease.InvalidError]. It also validates the handoff
 // target.
-func ReleaseFromProto(p *leasepb.ReleaseRequest) (lease.Mutation, error) {
+func ReleaseFromProto(p *leasepb.ReleaseRequest) (protocol.Mutation, error) {
 	r := releaseFromProto(p)
-	return r.Mutation(), r.Validate()
+	return protocol.MutationOf(r), protocol.ValidateRelease(r)
 }
 
 // BatchedReleaseFromProto is [ReleaseFromProto] for a release in a batch, which must not name
 // a next owner.
-func BatchedReleaseFromProto(p *leasepb.ReleaseRequest) (lease.Mutation, error) {
+func BatchedReleaseFromProto(p *leasepb.ReleaseRequest) (protocol.Mutation, error) {
 	r := releaseFromProto(p)
-	return r.Mutation(), r.ValidateInBatch()
+	return protocol.MutationOf(r), protocol.ValidateReleaseInBatch(r)
 }
 
 func releaseFromProto(p *leasepb.ReleaseRequest) lease.ReleaseRequest {
@@ -185,7 +186,7 @@ func ForgetToProto(r lease.ForgetRequest) *leasepb.ForgetRequest {
 }
 
 // ForgetFromProto converts p, or returns an [*lease.InvalidError].
-func ForgetFromProto(p *leasepb.ForgetRequest) (lease.Mutation, error) {
-	m := lease.Mutation{Op: lease.OpForget, Key: p.GetKey(), Owner: p.GetOwner(), Epoch: p.GetEpoch()}
+func ForgetFromProto(p *leasepb.ForgetRequest) (protocol.Mutation, error) {
+	m := protocol.Mutation{Op: lease.OpForget, Key: p.GetKey(), Owner: p.GetOwner(), Epoch: p.GetEpoch()}
 	return m, m.Validate()
 }

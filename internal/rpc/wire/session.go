@@ -5,21 +5,22 @@ import (
 	"fmt"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
 // OpenSessionToProto converts r, as [AcquireToProto] does.
 func OpenSessionToProto(r lease.OpenSessionRequest) (*leasepb.OpenSessionRequest, error) {
-	if err := r.Mutation().Validate(); err != nil {
+	if err := protocol.MutationOf(r).Validate(); err != nil {
 		return nil, err
 	}
 	return &leasepb.OpenSessionRequest{Owner: r.Owner, TtlMs: int32(r.TTL.Milliseconds())}, nil
 }
 
 // OpenSessionFromProto converts p, or returns an [*lease.InvalidError].
-func OpenSessionFromProto(p *leasepb.OpenSessionRequest) (lease.Mutation, error) {
-	ttl, err := lease.TTLFromMillis(int64(p.GetTtlMs()))
-	m := lease.OpenSessionRequest{Owner: p.GetOwner(), TTL: ttl}.Mutation()
+func OpenSessionFromProto(p *leasepb.OpenSessionRequest) (protocol.Mutation, error) {
+	ttl, err := protocol.TTLFromMillis(int64(p.GetTtlMs()))
+	m := protocol.MutationOf(lease.OpenSessionRequest{Owner: p.GetOwner(), TTL: ttl})
 	return m, cmp.Or(err, m.Validate())
 }
 
@@ -42,7 +43,7 @@ func RenewSessionFromProto(p *leasepb.RenewSessionRequest) (lease.RenewSessionRe
 	for _, release := range p.GetReleases() {
 		r.Releases = append(r.Releases, releaseFromProto(release))
 	}
-	return r, r.Validate()
+	return r, protocol.ValidateRenewSession(r)
 }
 
 // SessionResultToProto converts the result of opening or renewing a session. It rounds the remaining time down,
@@ -94,7 +95,7 @@ func SessionResultFromProto(p *leasepb.SessionResponse) (lease.SessionResult, er
 
 // SessionsToProto converts a request to list sessions, or returns an [*lease.InvalidError] for its page size.
 func SessionsToProto(r lease.SessionsRequest) (*leasepb.SessionsRequest, error) {
-	if _, err := lease.PageSize(r.PageSize); err != nil {
+	if _, err := protocol.PageSize(r.PageSize); err != nil {
 		return nil, err
 	}
 	return &leasepb.SessionsRequest{
@@ -106,7 +107,7 @@ func SessionsToProto(r lease.SessionsRequest) (*leasepb.SessionsRequest, error) 
 
 // SessionsFromProto is the inverse of [SessionsToProto], with the default for a page size of 0.
 func SessionsFromProto(p *leasepb.SessionsRequest) (lease.SessionsRequest, error) {
-	size, err := lease.PageSize(int(p.GetPageSize()))
+	size, err := protocol.PageSize(int(p.GetPageSize()))
 	return lease.SessionsRequest{
 		After:       lease.SessionID(p.GetAfter()),
 		Consistency: consistencyOf(p),
@@ -153,7 +154,7 @@ func sessionToProto(s lease.Session) *leasepb.Session {
 }
 
 func sessionFromProto(p *leasepb.Session) (lease.Session, error) {
-	ttl, err := lease.TTLFromMillis(int64(p.GetTtlMs()))
+	ttl, err := protocol.TTLFromMillis(int64(p.GetTtlMs()))
 	if err != nil || p.GetSession() == 0 { // no session has the ID 0
 		return lease.Session{}, fmt.Errorf("session %d with ttl_ms %d is out of range", p.GetSession(), p.GetTtlMs())
 	}

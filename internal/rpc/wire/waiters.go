@@ -4,12 +4,13 @@ import (
 	"fmt"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
 // WaitersToProto converts r. It returns an [*lease.InvalidError] for an invalid request.
 func WaitersToProto(r lease.WaitersRequest) (*leasepb.WaitersRequest, error) {
-	if err := r.Validate(); err != nil {
+	if err := protocol.ValidateWaiters(r); err != nil {
 		return nil, err
 	}
 	return &leasepb.WaitersRequest{Key: r.Key, Skip: int32(r.Skip), PageSize: int32(r.PageSize)}, nil
@@ -18,10 +19,10 @@ func WaitersToProto(r lease.WaitersRequest) (*leasepb.WaitersRequest, error) {
 // WaitersFromProto is the inverse of [WaitersToProto], with the default for a page size of 0.
 func WaitersFromProto(p *leasepb.WaitersRequest) (lease.WaitersRequest, error) {
 	r := lease.WaitersRequest{Key: p.GetKey(), Skip: int(p.GetSkip()), PageSize: int(p.GetPageSize())}
-	if err := r.Validate(); err != nil {
+	if err := protocol.ValidateWaiters(r); err != nil {
 		return lease.WaitersRequest{}, err
 	}
-	r.PageSize, _ = lease.PageSize(r.PageSize) // it is valid
+	r.PageSize, _ = protocol.PageSize(r.PageSize) // it is valid
 	return r, nil
 }
 

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -48,7 +49,7 @@ func WatchFromProto(p *leasepb.WatchRequest) (lease.WatchRequest, error) {
 			Limit:   "unset when resuming",
 		}
 	}
-	return r, r.Validate()
+	return r, protocol.ValidateWatch(r)
 }
 
 // positionToProto converts p; "" for the zero position.
@@ -124,7 +125,7 @@ func updateFromProto(p *leasepb.WatchResponse) (u lease.WatchUpdate, err error) 
 
 	for _, e := range p.GetEvents() {
 		event := lease.Event{Index: e.GetIndex(), Wall: wallFromProto(e.GetWallTime()), By: e.GetBy()}
-		event.Kind, _ = lease.ParseEventKind(e.GetEvent())
+		event.Kind, _ = protocol.ParseEventKind(e.GetEvent())
 		event.Record, err = RecordFromProto(e.GetRecord())
 		if err != nil {
 			return u, err

@@ -11,6 +11,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -82,7 +83,7 @@ func TestRequestsRoundTrip(t *testing.T) {
 		require.NoError(t, err)
 		m, err := wire.AcquireFromProto(roundTrip(t, p))
 		require.NoError(t, err)
-		require.Equal(t, acquire.Mutation(), m)
+		require.Equal(t, protocol.MutationOf(acquire), m)
 
 		renew := lease.RenewRequest{
 			Key:   acquire.Key,
@@ -94,16 +95,16 @@ func TestRequestsRoundTrip(t *testing.T) {
 		require.NoError(t, err)
 		m, err = wire.RenewFromProto(roundTrip(t, rp))
 		require.NoError(t, err)
-		require.Equal(t, renew.Mutation(), m)
+		require.Equal(t, protocol.MutationOf(renew), m)
 
 		release := lease.ReleaseRequest{Key: acquire.Key, Owner: "o", Epoch: renew.Epoch}
 		m, err = wire.ReleaseFromProto(roundTrip(t, wire.ReleaseToProto(release)))
 		require.NoError(t, err)
-		require.Equal(t, release.Mutation(), m)
+		require.Equal(t, protocol.MutationOf(release), m)
 		forget := lease.ForgetRequest{Key: release.Key, Owner: release.Owner, Epoch: release.Epoch}
 		m, err = wire.ForgetFromProto(roundTrip(t, wire.ForgetToProto(forget)))
 		require.NoError(t, err)
-		require.Equal(t, forget.Mutation(), m)
+		require.Equal(t, protocol.MutationOf(forget), m)
 	})
 }
 

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/internal/protocol"
 )
 
 // This file parses and looks up the "quotas" section of a policy. Other packages enforce the limits. A quota
@@ -45,7 +45,7 @@ func (p *Policy) IdentityQuota(identity string) IdentityQuota {
 }
 
 // PrefixQuota returns the quota that covers key, or nil. The caller must not change it.
-func (p *Policy) PrefixQuota(key string) *lease.PrefixQuota {
+func (p *Policy) PrefixQuota(key string) *protocol.PrefixQuota {
 	for _, q := range p.quotas.prefixes {
 		if strings.HasPrefix(key, q.Prefix) {
 			return q
@@ -55,8 +55,8 @@ func (p *Policy) PrefixQuota(key string) *lease.PrefixQuota {
 }
 
 // KeyQuotas returns the quotas that limit the number of keys.
-func (p *Policy) KeyQuotas() []lease.PrefixQuota {
-	var limited []lease.PrefixQuota
+func (p *Policy) KeyQuotas() []protocol.PrefixQuota {
+	var limited []protocol.PrefixQuota
 	for _, q := range p.quotas.prefixes {
 		if q.Keys > 0 {
 			limited = append(limited, *q)
@@ -66,8 +66,8 @@ func (p *Policy) KeyQuotas() []lease.PrefixQuota {
 }
 
 type quotas struct {
-	identities []patternQuota       // the most specific first
-	prefixes   []*lease.PrefixQuota // they do not overlap
+	identities []patternQuota          // the most specific first
+	prefixes   []*protocol.PrefixQuota // they do not overlap
 }
 
 type patternQuota struct {
@@ -164,7 +164,7 @@ func (q *quotas) addPrefix(e quotaEntry) error {
 	if strings.Contains(e.Prefix, "*") || strings.Contains(e.Prefix, identityName) {
 		return fmt.Errorf(`the prefix %q must be literal, without "*" or %q`, e.Prefix, identityName)
 	}
-	if err := lease.ValidateKey(e.Prefix); err != nil {
+	if err := protocol.ValidateKey(e.Prefix); err != nil {
 		return fmt.Errorf("no key can have the prefix: %w", err)
 	}
 
@@ -174,7 +174,7 @@ func (q *quotas) addPrefix(e quotaEntry) error {
 		}
 	}
 
-	q.prefixes = append(q.prefixes, &lease.PrefixQuota{
+	q.prefixes = append(q.prefixes, &protocol.PrefixQuota{
 		Prefix:         e.Prefix,
 		Keys:           uint64(orZero(e.Keys)),
 		AttributeBytes: uint64(orZero(e.AttributeBytes)),

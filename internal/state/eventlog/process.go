@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -93,8 +94,8 @@ func (p *processor) process(e AppliedEntry) error {
 	for i := range e.Changes {
 		c := &e.Changes[i]
 		p.expiries.update(*c, e.Now)
-		if c.Op != lease.OpDetach { // merely leaving a session is not an event
-			events.add(lease.EventKindOf(c.Op), *c)
+		if c.Op != protocol.OpDetach { // merely leaving a session is not an event
+			events.add(protocol.EventKindOf(c.Op), *c)
 		}
 	}
 	events.finish(p.expiries.held)

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -385,7 +386,7 @@ func treatsPrefixAsPath(req lease.WatchRequest, u *lease.WatchUpdate) {
 }
 
 func treatsKeyAsPrefix(req *lease.WatchRequest) {
-	if req.Validate() == nil && req.Key != "" {
+	if protocol.ValidateWatch(*req) == nil && req.Key != "" {
 		req.Key, req.Prefix = "", req.Key
 	}
 }
@@ -527,7 +528,7 @@ func otherCluster(_ lease.WatchRequest, u *lease.WatchUpdate) {
 // reportsAllEarlierEvents makes a watch that should start now resume from index 0.
 func reportsAllEarlierEvents(w lease.Watcher) lease.Watcher {
 	return alterRequest(func(req *lease.WatchRequest) {
-		if req.After == (lease.Position{}) && !req.Sync && req.Validate() == nil {
+		if req.After == (lease.Position{}) && !req.Sync && protocol.ValidateWatch(*req) == nil {
 			req.After = lease.Position{ClusterID: currentPosition(w).ClusterID}
 		}
 	})(w)
@@ -672,7 +673,7 @@ func listsStaleRecords(_ lease.WatchRequest, u *lease.WatchUpdate) {
 
 func listsNeighbors(w lease.Watcher) lease.Watcher {
 	return alterRequest(func(req *lease.WatchRequest) {
-		if req.Sync && req.Key != "" && req.After == (lease.Position{}) && req.Validate() == nil {
+		if req.Sync && req.Key != "" && req.After == (lease.Position{}) && protocol.ValidateWatch(*req) == nil {
 			req.Key, req.Prefix = "", strings.TrimSuffix(req.Key, "/")
 		}
 	})(w)

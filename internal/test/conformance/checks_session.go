@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -137,7 +138,7 @@ func sessionReportsDetached(t *checkRun) {
 // the maximum length, which it moves to another session and back many times. It then reads and acknowledges each
 // page.
 func sessionPagesDetached(t *checkRun) {
-	const fullPage = lease.MaxDetachedBytes / lease.MaxKeyBytes
+	const fullPage = protocol.MaxDetachedBytes / lease.MaxKeyBytes
 	const movesPerBatch = 100
 	s := t.claimant("a").openSession()
 	other := t.claimant("a").openSession()

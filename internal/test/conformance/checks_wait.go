@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -63,7 +64,7 @@ func (c claimant) startWait(wait time.Duration) *pendingAcquire {
 		cancel()
 		<-w.ended
 	})
-	onAttempt := lease.WaitObserver(func(held lease.HeldError) {
+	onAttempt := protocol.WaitObserver(func(held lease.HeldError) {
 		select {
 		case w.queueUpdates <- held:
 		default:

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -159,7 +160,7 @@ func reportsHistory(t *checkRun) {
 	for _, e := range t.history(lease.HistoryRequest{PageSize: lease.MaxPageSize}) {
 		if e.Owner != sentinelOwner {
 			want = append(want, fmt.Sprintf("%d %s %s %s %d @%d %d",
-				e.Index, lease.EventKindOf(e.Op), e.Key, e.Owner, e.Epoch, e.At.Millis(), e.Wall.UnixMilli()))
+				e.Index, protocol.EventKindOf(e.Op), e.Key, e.Owner, e.Epoch, e.At.Millis(), e.Wall.UnixMilli()))
 		}
 	}
 	t.wantSequence("events", got, want)

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/conformance"
 	"github.com/leasenode/leasenode/lease"
@@ -203,15 +204,15 @@ func (s roundsInstants) Get(ctx context.Context, req lease.GetRequest) (lease.Re
 func (s roundsInstants) History(ctx context.Context, req lease.HistoryRequest) (lease.HistoryPage, error) {
 	page, err := s.Store.History(ctx, req)
 	for i := range page.Entries {
-		page.Entries[i].At = lease.InstantFromMillis(page.Entries[i].At.Millis())
+		page.Entries[i].At = protocol.InstantFromMillis(page.Entries[i].At.Millis())
 		page.Entries[i].Wall = page.Entries[i].Wall.Truncate(time.Millisecond)
 	}
 	return page, err
 }
 
 func rounded(result lease.Result) lease.Result {
-	result.Now = lease.InstantFromMillis(result.Now.Millis())
-	result.Record.LeaseUntil = lease.InstantFromMillis(result.Record.LeaseUntil.Millis())
+	result.Now = protocol.InstantFromMillis(result.Now.Millis())
+	result.Record.LeaseUntil = protocol.InstantFromMillis(result.Record.LeaseUntil.Millis())
 	return result
 }
 

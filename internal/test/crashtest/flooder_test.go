@@ -26,6 +26,7 @@ import (
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/base/proccluster"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -237,9 +238,9 @@ func (f *flooder) call(stub leasepb.LeaseServiceClient, caller int) (err error) 
 	case "wait":
 		// Odd callers claim to have waited for the maximum already, which moves them up in the queue. Two of every four
 		// callers wait for a held key, and the others for a new one.
-		acquire.WaitMs = int32(lease.MaxPoll.Milliseconds())
+		acquire.WaitMs = int32(protocol.MaxPoll.Milliseconds())
 		acquire.WaitedMs = int32(caller%2) * int32(lease.MaxWait.Milliseconds())
-		acquire.TtlMs = lease.PollsPerTTL * acquire.WaitMs // the shortest TTL that allows so long a poll
+		acquire.TtlMs = protocol.PollsPerTTL * acquire.WaitMs // the shortest TTL that allows so long a poll
 		if caller%4 < 2 {
 			acquire.Key = floodKey(rand.N(floodKeys))
 		}

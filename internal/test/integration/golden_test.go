@@ -21,6 +21,7 @@ import (
 	"github.com/leasenode/leasenode/admin/backup"
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
 )
@@ -140,7 +141,7 @@ func backupRecords(t testing.TB, path string) (records []lease.Record) {
 	data, err := os.ReadFile(path)
 	require.NoError(t, err)
 	if _, err := fsm.ReadBackup(bytes.NewReader(data), func(r lease.Record) error {
-		r.LeaseUntil = lease.InstantFromMillis(r.LeaseUntil.Millis())
+		r.LeaseUntil = protocol.InstantFromMillis(r.LeaseUntil.Millis())
 		records = append(records, r)
 		return nil
 	}); err != nil {

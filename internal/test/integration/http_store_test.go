@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
@@ -55,7 +56,7 @@ func (l webLease) record() lease.Record {
 		Key:              l.Key,
 		Owner:            l.Owner,
 		Epoch:            l.Epoch,
-		LeaseUntil:       lease.InstantFromMillis(l.LeaseUntilMS),
+		LeaseUntil:       protocol.InstantFromMillis(l.LeaseUntilMS),
 		ForgottenAtEpoch: l.ForgottenAtEpoch,
 		Evicted:          l.Evicted,
 		Session:          l.Session,
@@ -69,7 +70,7 @@ func (l webLease) record() lease.Record {
 func (l webLease) result() lease.Result {
 	return lease.Result{
 		Record:    l.record(),
-		Now:       lease.InstantFromMillis(l.NowMS),
+		Now:       protocol.InstantFromMillis(l.NowMS),
 		Remaining: time.Duration(l.RemainingMS) * time.Millisecond,
 		Changed:   l.Changed,
 	}
@@ -317,10 +318,10 @@ func (s webStore) mutateSession(
 			Owner:    r.Owner,
 			Identity: r.Identity,
 			TTL:      time.Duration(r.TTLMS) * time.Millisecond,
-			Until:    lease.InstantFromMillis(r.UntilMS),
+			Until:    protocol.InstantFromMillis(r.UntilMS),
 			Leases:   r.Leases,
 		},
-		Now:          lease.InstantFromMillis(r.NowMS),
+		Now:          protocol.InstantFromMillis(r.NowMS),
 		Remaining:    time.Duration(r.RemainingMS) * time.Millisecond,
 		SentAt:       sentAt,
 		Detachments:  r.Detachments,
@@ -365,7 +366,7 @@ func (s webStore) List(ctx context.Context, r lease.ListRequest) (lease.ListPage
 		NextPageToken string     `json:"next_page_token"`
 	}
 	err := s.read(ctx, "/v1/leases", query, &response)
-	result := lease.ListPage{Now: lease.InstantFromMillis(response.NowMS), NextPageToken: response.NextPageToken}
+	result := lease.ListPage{Now: protocol.InstantFromMillis(response.NowMS), NextPageToken: response.NextPageToken}
 	for _, l := range response.Leases {
 		l.NowMS = response.NowMS
 		result.Results = append(result.Results, l.result())
@@ -408,7 +409,7 @@ func (s webStore) History(ctx context.Context, r lease.HistoryRequest) (lease.Hi
 			Epoch:   e.Epoch,
 			Session: e.Session,
 			By:      e.By,
-			At:      lease.InstantFromMillis(e.AtMS),
+			At:      protocol.InstantFromMillis(e.AtMS),
 			Wall:    e.WallTime,
 		})
 	}
@@ -474,7 +475,7 @@ type webPoll struct {
 // the caller keeps its place in the queue. The second poll follows the first almost at once. Each later one starts
 // halfway through its predecessor, until one is long enough to cover the rest of r.Wait.
 func (s webStore) wait(ctx context.Context, r lease.AcquireRequest) (lease.Result, error) {
-	if err := r.Validate(); err != nil {
+	if err := protocol.ValidateAcquire(r); err != nil {
 		return lease.Result{}, err
 	}
 	if r.RequestID == "" {
@@ -500,7 +501,7 @@ func (s webStore) wait(ctx context.Context, r lease.AcquireRequest) (lease.Resul
 			return lease.Result{}, context.Cause(ctx)
 		case <-next.C:
 			left := max(r.Wait-time.Since(began), time.Millisecond)
-			length := min(left, lease.MaxPollFor(r.TTL))
+			length := min(left, protocol.MaxPollFor(r.TTL))
 			inFlight++
 			go s.poll(polls, r, clock, length, time.Since(began), results)
 			switch {
@@ -583,7 +584,7 @@ type webMessage struct {
 }
 
 func (m webMessage) update() (lease.WatchUpdate, error) {
-	u := lease.WatchUpdate{Reset: m.Reset, Synced: m.Synced, Now: lease.InstantFromMillis(m.NowMS)}
+	u := lease.WatchUpdate{Reset: m.Reset, Synced: m.Synced, Now: protocol.InstantFromMillis(m.NowMS)}
 	for _, r := range m.Records {
 		u.Records = append(u.Records, r.record())
 	}
@@ -592,8 +593,8 @@ func (m webMessage) update() (lease.WatchUpdate, error) {
 		u.Position, err = lease.ParsePosition(m.Position)
 	}
 	for _, e := range m.Events {
-		event := lease.Event{Record: e.Record.record(), By: e.By, Index: e.Index, At: lease.InstantFromMillis(e.AtMS)}
-		event.Kind, _ = lease.ParseEventKind(e.Event)
+		event := lease.Event{Record: e.Record.record(), By: e.By, Index: e.Index, At: protocol.InstantFromMillis(e.AtMS)}
+		event.Kind, _ = protocol.ParseEventKind(e.Event)
 		if e.WallTime != "" && err == nil {
 			event.Wall, err = time.Parse(time.RFC3339, e.WallTime)
 		}

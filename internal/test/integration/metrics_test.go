@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
@@ -204,7 +205,7 @@ func disconnectDuringWait(c *cluster, client *client.Client, disconnect func(sto
 	queued := make(chan struct{}, 8)
 	left := make(chan error, 1)
 	go func() {
-		onAttempt := lease.WaitObserver(func(lease.HeldError) { queued <- struct{}{} })
+		onAttempt := protocol.WaitObserver(func(lease.HeldError) { queued <- struct{}{} })
 		_, err := client.Acquire(ctx, lease.AcquireRequest{
 			Key:       "k",
 			Owner:     "gone",

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
 )
@@ -151,7 +152,7 @@ func TestRateQuotaSparesRenewalsAndReleases(t *testing.T) {
 	require.NoError(t, err)
 	for _, name := range []string{"acquire", "get"} {
 		c.eventually(name+" is limited", func(ctx context.Context) bool {
-			return lease.RetryAfter(calls()[name](ctx, worker)) > 0
+			return protocol.RetryAfter(calls()[name](ctx, worker)) > 0
 		})
 	}
 	for range 3 {
@@ -190,7 +191,7 @@ func TestRateQuotaChargesFailedRenewals(t *testing.T) {
 			if err := outcomes[200].Err; err != nil {
 				t.Fatalf("renew a valid lease through node %d: %v, want success", i, err)
 			}
-			return lease.RetryAfter(outcomes[199].Err) > 0
+			return protocol.RetryAfter(outcomes[199].Err) > 0
 		})
 	}
 	awaitMetric(`leasenode_quota_rejections_total{identity="worker-1",quota="` + string(lease.QuotaRate))
@@ -211,20 +212,20 @@ func TestRateQuotaChargesUselessRequestsForHeldKeys(t *testing.T) {
 
 	c.eventually("repeated evictions are limited", func(ctx context.Context) bool {
 		_, err := evictor.Evict(ctx, lease.EvictRequest{Key: evicted, Epoch: 1, Mode: lease.EvictAtEnd})
-		return lease.RetryAfter(err) > 0
+		return protocol.RetryAfter(err) > 0
 	})
 	c.eventually("repeated delayed releases are limited", func(ctx context.Context) bool {
 		_, err := limited.Release(ctx, lease.ReleaseRequest{Key: released, Owner: owner, Epoch: 1, Keep: time.Hour})
-		return lease.RetryAfter(err) > 0
+		return protocol.RetryAfter(err) > 0
 	})
 	for _, key := range []string{evicted, released} {
 		c.eventually("renewals of "+key+" are limited", func(ctx context.Context) bool {
 			_, err := limited.Renew(ctx, lease.RenewRequest{Key: key, Owner: owner, Epoch: 1, TTL: time.Hour})
-			return lease.RetryAfter(err) > 0
+			return protocol.RetryAfter(err) > 0
 		})
 	}
 	c.eventually("retirements of a held key are limited", func(ctx context.Context) bool {
 		outcomes, err := evictor.Retire(ctx, lease.RetireRequest{Keys: []string{evicted}, Mode: lease.RetireFree})
-		return err == nil && lease.RetryAfter(outcomes[0].Err) > 0
+		return err == nil && protocol.RetryAfter(outcomes[0].Err) > 0
 	})
 }

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -290,6 +291,6 @@ func TestRateQuotaSparesSessionRenewals(t *testing.T) {
 	require.Equal(t, lease.CodeSessionLost, lease.CodeOf(err))
 	c.eventually("opening is limited", func(ctx context.Context) bool {
 		_, err := worker.OpenSession(ctx, lease.OpenSessionRequest{Owner: "worker-1", TTL: time.Hour})
-		return lease.RetryAfter(err) > 0
+		return protocol.RetryAfter(err) > 0
 	})
 }

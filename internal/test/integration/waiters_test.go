@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -24,7 +25,7 @@ func (c *cluster) enqueue(ctx context.Context, client *client.Client, owners ...
 		queued := make(chan struct{})
 		markQueued := sync.OnceFunc(func() { close(queued) })
 		go func() {
-			onAttempt := lease.WaitObserver(func(lease.HeldError) { markQueued() })
+			onAttempt := protocol.WaitObserver(func(lease.HeldError) { markQueued() })
 			_, err := client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: owner, TTL: 20 * time.Second, RequestID: "secret-of-" + owner, Wait: 5 * time.Minute, OnAttempt: onAttempt})
 			if err != nil && ctx.Err() == nil {
 				c.t.Errorf("waiting Acquire() by %s = %v, want nil", owner, err)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/test/nodetest"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -86,7 +87,7 @@ func TestWaiterLeavesQueueOnDisconnect(t *testing.T) {
 	queued := make(chan struct{}, 8)
 	left := make(chan error, 1)
 	go func() {
-		onAttempt := lease.WaitObserver(func(lease.HeldError) { queued <- struct{}{} })
+		onAttempt := protocol.WaitObserver(func(lease.HeldError) { queued <- struct{}{} })
 		_, err := disconnected.Acquire(c.within(time.Minute), lease.AcquireRequest{
 			Key:       "k",
 			Owner:     "gone",

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -124,7 +125,7 @@ func (c *cluster) checkHistory(events []lease.Event, after uint64, keys []string
 			if e.Index > after {
 				want = append(
 					want,
-					fmt.Sprintf("%d %v %s %d at %d", e.Index, lease.EventKindOf(e.Op), e.Owner, e.Epoch, e.At),
+					fmt.Sprintf("%d %v %s %d at %d", e.Index, protocol.EventKindOf(e.Op), e.Owner, e.Epoch, e.At),
 				)
 			}
 		}

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -62,7 +63,7 @@ func (c finalRecordChecker) checkRemainingKeys(seg *segment) {
 	last := seg.stateAt(seg.untilIndex) // by key: the last state that this watcher saw
 	for _, key := range slices.Sorted(maps.Keys(last)) {
 		r := c.records[key]
-		r.LeaseUntil = lease.InstantFromMillis(r.LeaseUntil.Millis()) // events have whole milliseconds
+		r.LeaseUntil = protocol.InstantFromMillis(r.LeaseUntil.Millis()) // events have whole milliseconds
 		if slices.ContainsFunc(c.watched[key], func(seen lease.Record) bool { return matchesEvent(r, seen) }) {
 			continue
 		}

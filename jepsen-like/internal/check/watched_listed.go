@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -102,7 +103,7 @@ func recordOf(w history.Watched) lease.Record {
 		Key:              w.Key,
 		Owner:            w.Owner,
 		Epoch:            w.Epoch,
-		LeaseUntil:       lease.InstantFromMillis(w.LeaseUntil.Millis()),
+		LeaseUntil:       protocol.InstantFromMillis(w.LeaseUntil.Millis()),
 		Session:          w.Session,
 		ForgottenAtEpoch: w.Floor,
 		Evicted:          w.Evicted,

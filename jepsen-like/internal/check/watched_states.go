@@ -3,6 +3,7 @@ package check
 import (
 	"slices"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/model"
 	"github.com/leasenode/leasenode/lease"
@@ -34,7 +35,7 @@ func (g grantStates) rulesOut(r lease.Record) bool {
 	if !fullyObserved {
 		return false
 	}
-	r.LeaseUntil = lease.InstantFromMillis(r.LeaseUntil.Millis()) // events have whole milliseconds
+	r.LeaseUntil = protocol.InstantFromMillis(r.LeaseUntil.Millis()) // events have whole milliseconds
 	return !slices.ContainsFunc(states, func(seen lease.Record) bool { return matchesEvent(r, seen) })
 }
 

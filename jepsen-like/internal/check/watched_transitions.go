@@ -3,6 +3,7 @@ package check
 import (
 	"fmt"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -28,7 +29,7 @@ import (
 // problemWith returns why w cannot be the key's next event, or "".
 // seesRenewals says whether the watcher receives renewal events.
 func (k *watchedKey) problemWith(w history.Watched, seesRenewals bool) string {
-	kind, known := lease.ParseEventKind(w.Event)
+	kind, known := protocol.ParseEventKind(w.Event)
 	switch {
 	case !known:
 		return "the event kind is unknown"

@@ -1,8 +1,8 @@
 package check
 
 import (
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
-	"github.com/leasenode/leasenode/lease"
 )
 
 // This file is the part of [wellFormed] that checks what watchers have recorded. Each entry has a "mark" that
@@ -42,7 +42,7 @@ func checkWatchEntries(run history.Run, result *checkResult) {
 
 // malformedMark returns why w's fields are invalid for its mark, or "".
 func malformedMark(w history.Watched) string {
-	_, isEvent := lease.ParseEventKind(w.Event)
+	_, isEvent := protocol.ParseEventKind(w.Event)
 	hasGrant := w.Owner != "" && w.Epoch > 0 && w.LeaseUntil > 0
 	noGrant := w.Owner == "" && w.Epoch == 0 && w.LeaseUntil == 0
 	noState := noGrant && w.Floor == 0 && !w.Evicted

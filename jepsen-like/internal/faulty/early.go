@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -24,11 +25,11 @@ func newEarlyAck(h honest) (api.Consensus, api.State) {
 // decisionTimeout limits the background proposal.
 const decisionTimeout = 30 * time.Second
 
-func (e *earlyAck) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
+func (e *earlyAck) Propose(ctx context.Context, mutations []protocol.Mutation) ([]protocol.Outcome, error) {
 	if len(mutations) == 1 && mutations[0].Op == lease.OpAcquire {
 		result, ok := e.grantEarly(mutations[0])
 		if ok {
-			return []lease.Outcome{{Result: result}}, nil
+			return []protocol.Outcome{{Result: result}}, nil
 		}
 	}
 	for _, m := range mutations {
@@ -41,7 +42,7 @@ func (e *earlyAck) Propose(ctx context.Context, mutations []lease.Mutation) ([]l
 
 // grantEarly proposes the acquire m in the background, and returns the result that it will probably have. It
 // does nothing and returns false unless this node leads, and the key is free and has no pending grant.
-func (e *earlyAck) grantEarly(m lease.Mutation) (lease.Result, bool) {
+func (e *earlyAck) grantEarly(m protocol.Mutation) (lease.Result, bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	now, leads := e.Reading() // of the cluster clock
@@ -63,10 +64,10 @@ func (e *earlyAck) grantEarly(m lease.Mutation) (lease.Result, bool) {
 
 // commitPending proposes an acquire that grantEarly has acknowledged, and then lets the waiting requests
 // continue.
-func (e *earlyAck) commitPending(m lease.Mutation, decided chan struct{}) {
+func (e *earlyAck) commitPending(m protocol.Mutation, decided chan struct{}) {
 	ctx, cancel := context.WithTimeout(context.Background(), decisionTimeout)
 	defer cancel()
-	_, _ = e.Consensus.Propose(ctx, []lease.Mutation{m}) // already acknowledged
+	_, _ = e.Consensus.Propose(ctx, []protocol.Mutation{m}) // already acknowledged
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	delete(e.pending, m.Key)

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -37,7 +38,7 @@ func (c constantHistory) History(q query.History) (query.HistoryView, error) {
 
 // Propose replaces epoch 1 in requests with the key's real epoch, so that renewals and releases still
 // succeed, and hides the real epoch in the outcomes.
-func (c constantEpoch) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
+func (c constantEpoch) Propose(ctx context.Context, mutations []protocol.Mutation) ([]protocol.Outcome, error) {
 	mutations = slices.Clone(mutations)
 	for i := range mutations {
 		if m := &mutations[i]; m.Epoch == 1 {
@@ -56,7 +57,7 @@ type renewsForAnyone struct{ honest }
 
 func newRenewsForAnyone(h honest) (api.Consensus, api.State) { return renewsForAnyone{h}, h.state }
 
-func (r renewsForAnyone) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
+func (r renewsForAnyone) Propose(ctx context.Context, mutations []protocol.Mutation) ([]protocol.Outcome, error) {
 	mutations = slices.Clone(mutations)
 	for i := range mutations {
 		m := &mutations[i]

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
@@ -155,7 +156,7 @@ func addExpiry(entry *eventlog.AppliedEntry, e lease.Event, records *copiedRecor
 // opOf returns the operation that causes an event of that kind. All other kinds are treated as OpForget.
 func opOf(kind lease.EventKind) lease.Op {
 	for _, op := range []lease.Op{lease.OpAcquire, lease.OpRenew, lease.OpRelease} {
-		if lease.EventKindOf(op) == kind {
+		if protocol.EventKindOf(op) == kind {
 			return op
 		}
 	}

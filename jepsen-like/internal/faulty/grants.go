@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -14,13 +15,13 @@ import (
 // secretly release the current lease first.
 
 // steal releases a lease on its owner's behalf and grants it to the requester.
-func (h honest) steal(ctx context.Context, held lease.Record, request lease.Mutation) lease.Outcome {
+func (h honest) steal(ctx context.Context, held lease.Record, request protocol.Mutation) protocol.Outcome {
 	request.RequestID = "" // with a known ID, the cluster would take the request for a retry
-	outcomes, err := h.Consensus.Propose(ctx, []lease.Mutation{
+	outcomes, err := h.Consensus.Propose(ctx, []protocol.Mutation{
 		{Op: lease.OpRelease, Key: held.Key, Owner: held.Owner, Epoch: held.Epoch}, request,
 	})
 	if err != nil {
-		return lease.Outcome{Err: err}
+		return protocol.Outcome{Err: err}
 	}
 	return outcomes[1] // of request
 }
@@ -36,7 +37,7 @@ type doubleGrant struct {
 
 func newDoubleGrant(h honest) (api.Consensus, api.State) { return &doubleGrant{honest: h}, h.state }
 
-func (d *doubleGrant) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
+func (d *doubleGrant) Propose(ctx context.Context, mutations []protocol.Mutation) ([]protocol.Outcome, error) {
 	outcomes, err := d.Consensus.Propose(ctx, mutations)
 	for i := range outcomes {
 		held, ok := errors.AsType[*lease.HeldError](outcomes[i].Err)
@@ -52,7 +53,7 @@ func (d *doubleGrant) Propose(ctx context.Context, mutations []lease.Mutation) (
 }
 
 // Wait applies the same bug to an acquire that waits in line for a held key.
-func (d *doubleGrant) Wait(ctx context.Context, poll lease.Poll) (lease.Result, error) {
+func (d *doubleGrant) Wait(ctx context.Context, poll protocol.Poll) (lease.Result, error) {
 	result, err := d.Consensus.Wait(ctx, poll)
 	held, ok := errors.AsType[*lease.HeldError](err)
 	if !ok || held.Record.Owner == poll.Mutation.Owner {
@@ -78,7 +79,7 @@ func newForgetsRequests(h honest) (api.Consensus, api.State) {
 	return &forgetsRequests{honest: h, seen: map[string]bool{}}, h.state
 }
 
-func (f *forgetsRequests) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
+func (f *forgetsRequests) Propose(ctx context.Context, mutations []protocol.Mutation) ([]protocol.Outcome, error) {
 	outcomes, err := f.Consensus.Propose(ctx, mutations)
 	for i := range outcomes {
 		m, o := mutations[i], outcomes[i]

@@ -5,6 +5,7 @@ import (
 	"sync"
 
 	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -78,7 +79,7 @@ func (r rewritten) List(q query.List) (query.ListView, error) {
 }
 
 // rewriteOutcomes alters the records of outcomes.
-func rewriteOutcomes(outcomes []lease.Outcome, rewrite func(lease.Record) lease.Record) {
+func rewriteOutcomes(outcomes []protocol.Outcome, rewrite func(lease.Record) lease.Record) {
 	for i := range outcomes {
 		o := &outcomes[i]
 		switch rejection := o.Err.(type) { //nolint:errorlint // the state machine's own, not wrapped
@@ -108,7 +109,7 @@ func withoutOldFloor(r lease.Record) lease.Record {
 	return r
 }
 
-func (f floorBack) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
+func (f floorBack) Propose(ctx context.Context, mutations []protocol.Mutation) ([]protocol.Outcome, error) {
 	outcomes, err := f.Consensus.Propose(ctx, mutations)
 	rewriteOutcomes(outcomes, withoutOldFloor)
 	return outcomes, err

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -48,7 +49,7 @@ type keyState struct {
 func (s *adminStore) follows(r Rule) bool { return s.without != r }
 
 // do decides m, as one log entry.
-func (s *adminStore) do(m lease.Mutation) (lease.Result, error) {
+func (s *adminStore) do(m protocol.Mutation) (lease.Result, error) {
 	s.index++
 	k := s.keys[m.Key]
 	if k == nil {
@@ -67,7 +68,7 @@ func (s *adminStore) do(m lease.Mutation) (lease.Result, error) {
 }
 
 // acquire grants a free key. A retry, which has a known request ID, gets its grant again while that is live.
-func (s *adminStore) acquire(m lease.Mutation, k *keyState) (lease.Result, error) {
+func (s *adminStore) acquire(m protocol.Mutation, k *keyState) (lease.Result, error) {
 	now := s.now()
 	left := k.RemainingAt(now)
 	request := [2]string{m.Owner, m.RequestID}
@@ -94,7 +95,7 @@ func (s *adminStore) acquire(m lease.Mutation, k *keyState) (lease.Result, error
 }
 
 // applyAsOwner applies a renew, release or forget.
-func (s *adminStore) applyAsOwner(m lease.Mutation, k *keyState) (lease.Result, error) {
+func (s *adminStore) applyAsOwner(m protocol.Mutation, k *keyState) (lease.Result, error) {
 	now := s.now()
 	left := k.RemainingAt(now)
 	namesCurrentGrant := k.Epoch > 0 && k.Epoch == m.Epoch && k.Owner == m.Owner
@@ -127,7 +128,7 @@ func (s *adminStore) applyAsOwner(m lease.Mutation, k *keyState) (lease.Result, 
 }
 
 // evict forbids further renewals of a lease. An immediate eviction also ends it.
-func (s *adminStore) evict(m lease.Mutation, k *keyState) (lease.Result, error) {
+func (s *adminStore) evict(m protocol.Mutation, k *keyState) (lease.Result, error) {
 	now := s.now()
 	left := k.RemainingAt(now)
 	immediate := m.Mode == lease.EvictNow
@@ -145,7 +146,7 @@ func (s *adminStore) evict(m lease.Mutation, k *keyState) (lease.Result, error) 
 }
 
 // retire deletes the record and the history of a free key.
-func (s *adminStore) retire(m lease.Mutation, k *keyState) (lease.Result, error) {
+func (s *adminStore) retire(m protocol.Mutation, k *keyState) (lease.Result, error) {
 	now := s.now()
 	switch {
 	case k.Epoch == 0:
@@ -166,7 +167,7 @@ func (s *adminStore) retire(m lease.Mutation, k *keyState) (lease.Result, error)
 }
 
 // recordChange adds m to the history, and returns the result of a mutation that took effect.
-func (s *adminStore) recordChange(m lease.Mutation, k *keyState, remaining time.Duration) (lease.Result, error) {
+func (s *adminStore) recordChange(m protocol.Mutation, k *keyState, remaining time.Duration) (lease.Result, error) {
 	if m.Op != lease.OpEvict || s.follows(EvictionIsKept) {
 		s.history = append(s.history, lease.HistoryEntry{
 			Index: s.index,
@@ -184,19 +185,19 @@ func (s *adminStore) recordChange(m lease.Mutation, k *keyState, remaining time.
 // The methods of a store that the clients use.
 
 func (s *adminStore) Acquire(_ context.Context, r lease.AcquireRequest) (lease.Result, error) {
-	return s.do(r.Mutation())
+	return s.do(protocol.MutationOf(r))
 }
 
 func (s *adminStore) Renew(_ context.Context, r lease.RenewRequest) (lease.Result, error) {
-	return s.do(r.Mutation())
+	return s.do(protocol.MutationOf(r))
 }
 
 func (s *adminStore) Release(_ context.Context, r lease.ReleaseRequest) (lease.Result, error) {
-	return s.do(r.Mutation())
+	return s.do(protocol.MutationOf(r))
 }
 
 func (s *adminStore) Forget(_ context.Context, r lease.ForgetRequest) (lease.Result, error) {
-	return s.do(r.Mutation())
+	return s.do(protocol.MutationOf(r))
 }
 
 func (s *adminStore) Get(_ context.Context, r lease.GetRequest) (lease.Result, error) {

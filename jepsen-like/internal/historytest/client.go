@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -175,7 +176,7 @@ func (c *client) applyToStore(op *history.Op) {
 	case history.Forget:
 		result, err = store.Forget(ctx, lease.ForgetRequest{Key: op.Key, Owner: op.Owner, Epoch: op.Epoch})
 	case history.Evict, history.EvictNow, history.Retire, history.RetireWithFloor:
-		result, err = c.generator.adminStore.do(lease.Mutation{
+		result, err = c.generator.adminStore.do(protocol.Mutation{
 			Op:    op.Kind.Op(),
 			Key:   op.Key,
 			Epoch: op.Epoch,

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -207,7 +208,7 @@ func (g *generator) finishAdminStore() {
 }
 
 // truncateToMillis reduces t to the precision of the real API.
-func truncateToMillis(t lease.Instant) lease.Instant { return lease.InstantFromMillis(t.Millis()) }
+func truncateToMillis(t lease.Instant) lease.Instant { return protocol.InstantFromMillis(t.Millis()) }
 
 // write records an attempt to write to the fenced resource.
 func (g *generator) write(holder, key string, token uint64) {

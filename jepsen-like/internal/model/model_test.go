@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/historytest"
@@ -73,17 +74,17 @@ func TestCheckTimesOutAsUnknown(t *testing.T) {
 
 // "a" acquires the key, and then "b" reads that it was never granted. The report must blame the read.
 func TestStuckOperationsAreReported(t *testing.T) {
-	record := lease.Record{Key: "k", Owner: "a", Epoch: 1, LeaseUntil: lease.InstantFromMillis(1005)}
+	record := lease.Record{Key: "k", Owner: "a", Epoch: 1, LeaseUntil: protocol.InstantFromMillis(1005)}
 	ops := []history.Op{
 		{
 			ID: 1, Client: "a", Kind: history.Acquire, Key: "k", Owner: "a", TTL: time.Second, RequestID: "r", Attempts: 1,
 			Call: 0, Return: 1,
-			Outcome: history.OK, Record: record, Now: lease.InstantFromMillis(5), Remaining: time.Second, Changed: true,
+			Outcome: history.OK, Record: record, Now: protocol.InstantFromMillis(5), Remaining: time.Second, Changed: true,
 		},
 		{
 			ID: 2, Client: "b", Kind: history.Get, Key: "k",
 			Call: 2, Return: 3,
-			Outcome: history.OK, Record: lease.Record{Key: "k"}, Now: lease.InstantFromMillis(6),
+			Outcome: history.OK, Record: lease.Record{Key: "k"}, Now: protocol.InstantFromMillis(6),
 		},
 	}
 	r := model.Check("k", ops, model.Options{})
@@ -96,10 +97,10 @@ func TestStuckOperationsAreReported(t *testing.T) {
 
 // grant is a successful acquire of "k" for one second.
 func grant(owner string, epoch uint64, nowMS int64) history.Op {
-	record := lease.Record{Key: "k", Owner: owner, Epoch: epoch, LeaseUntil: lease.InstantFromMillis(nowMS + 1000)}
+	record := lease.Record{Key: "k", Owner: owner, Epoch: epoch, LeaseUntil: protocol.InstantFromMillis(nowMS + 1000)}
 	return history.Op{
 		Kind: history.Acquire, Owner: owner, TTL: time.Second,
-		Outcome: history.OK, Record: record, Now: lease.InstantFromMillis(nowMS), Remaining: time.Second, Changed: true,
+		Outcome: history.OK, Record: record, Now: protocol.InstantFromMillis(nowMS), Remaining: time.Second, Changed: true,
 	}
 }
 
@@ -109,7 +110,7 @@ func unknown(kind history.Kind) history.Op {
 }
 
 func read(r lease.Record, nowMS int64) history.Op {
-	return history.Op{Kind: history.Get, Outcome: history.OK, Record: r, Now: lease.InstantFromMillis(nowMS)}
+	return history.Op{Kind: history.Get, Outcome: history.OK, Record: r, Now: protocol.InstantFromMillis(nowMS)}
 }
 
 // makeSequential puts all operations on "k", and has each return before the next is called.
@@ -132,7 +133,7 @@ func TestIndeterminateOperations(t *testing.T) {
 		afterExpiry  = 5000
 	)
 	gone := read(lease.Record{Key: "k"}, beforeExpiry)
-	endedEarly := read(lease.Record{Key: "k", Owner: "a", Epoch: 1, LeaseUntil: lease.InstantFromMillis(7)}, beforeExpiry)
+	endedEarly := read(lease.Record{Key: "k", Owner: "a", Epoch: 1, LeaseUntil: protocol.InstantFromMillis(7)}, beforeExpiry)
 	afterForget := grant("b", 2, afterExpiry)
 	afterForget.Record.ForgottenAtEpoch = 1
 	third := grant("b", 3, afterExpiry)

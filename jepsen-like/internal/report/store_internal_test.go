@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -15,7 +16,7 @@ import (
 
 // Epoch 1 is granted at 100 ms and released at 300. Epoch 2 is granted at 500, and renewed until 1800.
 func TestStoreBarsUseWatchEvents(t *testing.T) {
-	at := func(ms int64) lease.Instant { return lease.InstantFromMillis(5000 + ms) }
+	at := func(ms int64) lease.Instant { return protocol.InstantFromMillis(5000 + ms) }
 	event := func(kind lease.EventKind, epoch uint64, now, until int64) history.Watched {
 		return history.Watched{
 			Mark: history.WatchEvent, Event: kind.String(), Key: "k", Owner: "h1", Epoch: epoch,
@@ -44,7 +45,7 @@ func TestStoreBarsUseWatchEvents(t *testing.T) {
 
 // The grant was trimmed from the stored history, which begins with a renewal at 700 ms.
 func TestStoreBarWithoutGrantBeginsWhenFirstSeen(t *testing.T) {
-	at := func(ms int64) lease.Instant { return lease.InstantFromMillis(5000 + ms) }
+	at := func(ms int64) lease.Instant { return protocol.InstantFromMillis(5000 + ms) }
 	run := history.Run{
 		Ops: []history.Op{{Kind: history.Get, Outcome: history.OK, Now: at(0)}},
 		Stored: []lease.HistoryEntry{

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -100,7 +101,7 @@ func rejectsCorruption(random *rand.Rand, file []byte) error {
 func (r *runner) recordBackup(name string, requested time.Duration, b fsm.Backup, records []lease.Record) {
 	lines := []history.Watched{
 		{Mark: history.WatchBegan, When: requested},
-		{Mark: history.WatchSaved, Index: b.Digest.Index, At: lease.InstantFromMillis(b.Now.Millis())},
+		{Mark: history.WatchSaved, Index: b.Digest.Index, At: protocol.InstantFromMillis(b.Now.Millis())},
 	}
 	for _, record := range records {
 		lines = append(lines, history.WatchedRecord(history.WatchListed, record))

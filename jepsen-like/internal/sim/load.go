@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -217,9 +218,9 @@ func (r *runner) writeLargeEntries(ctx context.Context) {
 }
 
 // largeEntry returns mutations of about that size. They release a key that does not exist.
-func largeEntry(bytes int) []lease.Mutation {
-	release := lease.Mutation{Op: lease.OpRelease, Key: strings.Repeat("x", lease.MaxKeyBytes), Owner: "nobody", Epoch: 1}
-	return slices.Repeat([]lease.Mutation{release}, bytes/lease.MaxKeyBytes)
+func largeEntry(bytes int) []protocol.Mutation {
+	release := protocol.Mutation{Op: lease.OpRelease, Key: strings.Repeat("x", lease.MaxKeyBytes), Owner: "nobody", Epoch: 1}
+	return slices.Repeat([]protocol.Mutation{release}, bytes/lease.MaxKeyBytes)
 }
 
 // varySettings changes settings until ctx ends, sometimes to invalid values.

@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
 	apiwire "github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/state/query"
 	"github.com/leasenode/leasenode/lease"
@@ -74,7 +75,7 @@ func (m *model) advance(ctx context.Context) error {
 // of the resulting state.
 func (m *model) apply(e *raft.Log) (err error) {
 	results := m.state.ApplyBatch([]*raft.Log{e})
-	if outcomes, ok := results[0].([]lease.Outcome); ok {
+	if outcomes, ok := results[0].([]protocol.Outcome); ok {
 		for _, o := range outcomes {
 			if o.Session == nil {
 				continue
@@ -157,7 +158,7 @@ func (m *model) contents() (contents, error) {
 	}
 	c := contents{records: list.Records}
 	for i, r := range c.records {
-		c.records[i].LeaseUntil = lease.InstantFromMillis(r.LeaseUntil.Millis())
+		c.records[i].LeaseUntil = protocol.InstantFromMillis(r.LeaseUntil.Millis())
 	}
 
 	view := query.HistoryView{More: true}

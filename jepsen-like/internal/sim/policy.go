@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -40,14 +41,14 @@ type policyConsensus struct {
 }
 
 // Propose adds identities and quotas, and checks that a renewal with a wrong identity is rejected.
-func (c *policyConsensus) Propose(ctx context.Context, mutations []lease.Mutation) ([]lease.Outcome, error) {
+func (c *policyConsensus) Propose(ctx context.Context, mutations []protocol.Mutation) ([]protocol.Outcome, error) {
 	mutations = slices.Clone(mutations)
 	const none = -1
 	impostor := none // the index of the mutation that got a wrong identity
 	for i := range mutations {
 		m := &mutations[i]
 		c.addIdentityAndQuota(m)
-		if m.Op != lease.OpRenewSession || !c.cluster.impostors {
+		if m.Op != protocol.OpRenewSession || !c.cluster.impostors {
 			continue
 		}
 		renewals := c.renewals.Add(1)
@@ -66,11 +67,11 @@ func (c *policyConsensus) Propose(ctx context.Context, mutations []lease.Mutatio
 }
 
 // addIdentityAndQuota adds to m what a node with a policy would add.
-func (c *policyConsensus) addIdentityAndQuota(m *lease.Mutation) {
+func (c *policyConsensus) addIdentityAndQuota(m *protocol.Mutation) {
 	switch {
 	case m.Op == lease.OpAcquire && strings.HasPrefix(m.Key, churnPrefix):
-		m.Quota = &lease.PrefixQuota{Prefix: churnPrefix, Keys: c.keys}
-	case m.Op == lease.OpOpenSession:
+		m.Quota = &protocol.PrefixQuota{Prefix: churnPrefix, Keys: c.keys}
+	case m.Op == protocol.OpOpenSession:
 		m.Identity = m.Owner
 		m.SessionQuota = c.cluster.sessionQuota
 	case m.Session != 0: // any other use of a session

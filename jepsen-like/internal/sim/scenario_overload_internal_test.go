@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -40,7 +41,7 @@ func TestSaturatedClusterKeepsItsOwnersAndRecovers(t *testing.T) {
 		var held []*holder.Lease
 		for ; ; time.Sleep(100 * time.Millisecond) {
 			l, err := acquire(len(held), 3*time.Second)
-			if lease.RetryAfter(err) > 0 { // rejected because of the overload
+			if protocol.RetryAfter(err) > 0 { // rejected because of the overload
 				break
 			}
 			held = append(held, l)
@@ -95,7 +96,7 @@ func TestStarvedLeaderStaysAndRecovers(t *testing.T) {
 		_, err := s.direct[leader].Acquire(ctx, wait)
 		assert.Equal(s.t, lease.CodeHeld, lease.CodeOf(err), "the waiter: %v", err)
 		_, err = s.acquire(leader, "new", "o", ttl)
-		assert.NotZero(s.t, lease.RetryAfter(err), "a new lease during the fault: %v", err)
+		assert.NotZero(s.t, protocol.RetryAfter(err), "a new lease during the fault: %v", err)
 
 		starve(s, leader, 0)
 		time.Sleep(ttl)

@@ -11,6 +11,7 @@ import (
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -90,12 +91,12 @@ func TestReleaseByAnotherProcessEndsLeasesOfSession(t *testing.T) {
 			page, err := node.Sessions(lease.SessionsRequest{})
 			require.NoError(s.t, err)
 			session := page.Sessions[0]
-			var mutations []lease.Mutation
+			var mutations []protocol.Mutation
 			for _, l := range held[1:] {
-				mutations = append(mutations, lease.ReleaseRequest{Key: l.Key(), Owner: l.Owner(), Epoch: l.Epoch()}.Mutation())
+				mutations = append(mutations, protocol.MutationOf(lease.ReleaseRequest{Key: l.Key(), Owner: l.Owner(), Epoch: l.Epoch()}))
 			}
-			outcomes, err := node.Propose(s.t.Context(), append(mutations, lease.Mutation{
-				Op: lease.OpRenewSession, Session: session.ID, Owner: session.Owner, Identity: session.Identity, Acknowledged: acknowledged,
+			outcomes, err := node.Propose(s.t.Context(), append(mutations, protocol.Mutation{
+				Op: protocol.OpRenewSession, Session: session.ID, Owner: session.Owner, Identity: session.Identity, Acknowledged: acknowledged,
 			}))
 			require.NoError(s.t, err)
 			require.NoError(s.t, outcomes[len(mutations)].Err)

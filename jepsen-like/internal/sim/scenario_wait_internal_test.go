@@ -12,6 +12,7 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
+	"github.com/leasenode/leasenode/internal/protocol"
 	apiwire "github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -83,20 +84,20 @@ func TestHandoffDeadlineUsesGrantedPoll(t *testing.T) {
 // A poll is canceled while its grant is being committed. The leader normally releases such a grant, because
 // nobody has received it. But if a retry with the same request ID does receive it, the leader must not.
 func TestCanceledGrantIsKeptForRetriedPoll(t *testing.T) {
-	cancelAndRetry(t, func(ctx context.Context, c leasepb.LeaseServiceClient, p lease.Poll) (*leasepb.Result, error) {
+	cancelAndRetry(t, func(ctx context.Context, c leasepb.LeaseServiceClient, p protocol.Poll) (*leasepb.Result, error) {
 		return c.Acquire(ctx, pollToProto(p))
 	})
 }
 
 // The same applies if the retry does not wait.
 func TestCanceledGrantIsKeptForRetriedAcquire(t *testing.T) {
-	cancelAndRetry(t, func(ctx context.Context, c leasepb.LeaseServiceClient, p lease.Poll) (*leasepb.Result, error) {
+	cancelAndRetry(t, func(ctx context.Context, c leasepb.LeaseServiceClient, p protocol.Poll) (*leasepb.Result, error) {
 		p.Wait = 0
 		return c.Acquire(ctx, pollToProto(p))
 	})
 }
 
-func pollToProto(p lease.Poll) *leasepb.AcquireRequest {
+func pollToProto(p protocol.Poll) *leasepb.AcquireRequest {
 	req, err := apiwire.PollToProto(p)
 	if err != nil {
 		panic(err)
@@ -115,7 +116,7 @@ func (s *scenario) service(i int) (c leasepb.LeaseServiceClient, cleanup func())
 
 // cancelAndRetry cancels a poll while its grant is uncommitted, and calls retry before the commit. The retry
 // receives the grant, and no other owner may acquire the key for as long as that response promises.
-func cancelAndRetry(t *testing.T, retry func(context.Context, leasepb.LeaseServiceClient, lease.Poll) (*leasepb.Result, error)) {
+func cancelAndRetry(t *testing.T, retry func(context.Context, leasepb.LeaseServiceClient, protocol.Poll) (*leasepb.Result, error)) {
 	runScenario(t, threeNodes, noSetup, func(s *scenario) {
 		leader := s.awaitLeader()
 		client, cleanup := s.service(leader)
@@ -124,9 +125,9 @@ func cancelAndRetry(t *testing.T, retry func(context.Context, leasepb.LeaseServi
 		// The owner "before" takes the key, and the owner "waits" sends one poll for it.
 		before := s.acquireUntilGranted(leader, "k", "before", time.Minute)
 		const ttl = 2 * time.Second
-		poll := lease.Poll{
-			Mutation: lease.Mutation{Op: lease.OpAcquire, Key: "k", Owner: "waits", TTL: ttl, RequestID: "one"},
-			Wait:     lease.MaxPollFor(ttl),
+		poll := protocol.Poll{
+			Mutation: protocol.Mutation{Op: lease.OpAcquire, Key: "k", Owner: "waits", TTL: ttl, RequestID: "one"},
+			Wait:     protocol.MaxPollFor(ttl),
 		}
 		ctx, cancelPoll := withTimeout(time.Minute)
 		s.wg.Go(func() { _, _ = client.Acquire(ctx, pollToProto(poll)) })

@@ -3,6 +3,7 @@ package sim
 import (
 	"slices"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -35,7 +36,7 @@ func newSessionModel(c *Cluster) *sessionModel {
 }
 
 // apply checks the outcomes of one log entry. [model.apply] calls it in log order.
-func (m *sessionModel) apply(outcomes []lease.Outcome) {
+func (m *sessionModel) apply(outcomes []protocol.Outcome) {
 	for _, o := range outcomes {
 		switch {
 		case o.Err != nil: // a rejected mutation changes nothing

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -132,7 +133,7 @@ func setOutcome(op *history.Op, result lease.Result, err error) {
 		op.Outcome = history.OK
 		op.Record = result.Record
 		op.Changed = result.Changed
-		op.Now = lease.InstantFromMillis(result.Now.Millis())
+		op.Now = protocol.InstantFromMillis(result.Now.Millis())
 		op.Remaining = result.Remaining
 		return
 	case reads: // a failed read has no effect

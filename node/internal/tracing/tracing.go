@@ -24,8 +24,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
 )
 
@@ -127,7 +127,7 @@ func (t *Tracer) call(ctx context.Context, req any, info *grpc.UnaryServerInfo, 
 
 	// The request has not been validated yet. A key that is huge, or not UTF-8, could make the collector reject
 	// the whole batch of spans, so only a valid one is recorded.
-	if r, ok := req.(interface{ GetKey() []byte }); ok && lease.ValidateKey(string(r.GetKey())) == nil {
+	if r, ok := req.(interface{ GetKey() []byte }); ok && protocol.ValidateKey(string(r.GetKey())) == nil {
 		span.SetAttributes(attribute.String("leasenode.key", string(r.GetKey())))
 	}
 	outgoing := propagation.MapCarrier{}

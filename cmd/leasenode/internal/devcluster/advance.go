@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -84,7 +85,7 @@ func AdvanceTo(ctx context.Context, dir string, to lease.Instant, timeout time.D
 	if err != nil {
 		return 0, err
 	}
-	target := lease.InstantFromMillis(reply.Target)
+	target := protocol.InstantFromMillis(reply.Target)
 	if _, err := sendControl(ctx, dir, controlRequest{Await: reply.Target}, timeout); err != nil {
 		return 0, &AdvanceError{To: target, err: err}
 	}
@@ -99,13 +100,13 @@ func (c *cluster) moveClock(ctx context.Context, request controlRequest) control
 		}
 	}
 	if request.Move != nil {
-		target, err := c.clock.advance(lease.InstantFromMillis(request.Move.To))
+		target, err := c.clock.advance(protocol.InstantFromMillis(request.Move.To))
 		if err != nil {
 			return controlReply{Error: err.Error()}
 		}
 		return controlReply{Target: target.Millis()}
 	}
-	if err := c.clock.await(ctx, lease.InstantFromMillis(request.Await)); err != nil {
+	if err := c.clock.await(ctx, protocol.InstantFromMillis(request.Await)); err != nil {
 		return controlReply{Error: err.Error()}
 	}
 	return controlReply{}

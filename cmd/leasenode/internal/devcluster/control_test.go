@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/test/polltest"
-	"github.com/leasenode/leasenode/lease"
 )
 
 // Commands such as "leasenode dev restart" reach the running "leasenode dev" through its control server. They find that
@@ -103,7 +103,7 @@ func TestAdvanceErrorNamesTheRequestedInstant(t *testing.T) {
 	require.NoError(t, err)
 	defer func() { _ = f.close() }()
 	clock := newTestClock()
-	now, err := clock.advance(lease.InstantFromMillis(5000)) // no node will apply it
+	now, err := clock.advance(protocol.InstantFromMillis(5000)) // no node will apply it
 	require.NoError(t, err)
 	server, err := openControl(f, &cluster{clock: clock})
 	require.NoError(t, err)

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/base/proccluster"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -96,7 +97,7 @@ func (t *testClock) followLoop(p *proccluster.Process, toNode io.Writer, fromNod
 		}
 		t.update(func() {
 			t.nodes[n] = struct{}{}
-			n.reached = lease.InstantFromMillis(ms)
+			n.reached = protocol.InstantFromMillis(ms)
 		})
 		target, ok := t.awaitNextTarget(p, n)
 		if !ok {
@@ -206,7 +207,7 @@ func ServeClock(
 		if err != nil {
 			return fmt.Errorf("test clock: %w", err)
 		}
-		if err := advance(ctx, lease.InstantFromMillis(ms)); err != nil {
+		if err := advance(ctx, protocol.InstantFromMillis(ms)); err != nil {
 			return fmt.Errorf("test clock: %w", err)
 		}
 		if _, err := fmt.Fprintln(out, ms); err != nil {
