@@ -4,5 +4,6 @@ modules:
     includes:
       - api/leasepb
       - internal/rpc/peerpb
+      - internal/rpc/streampb
 breaking:
   use: [FILE]

@@ -18,11 +18,6 @@ type EvictRequest struct {
 	By string
 }
 
-// Mutation returns r as a mutation.
-func (r EvictRequest) Mutation() Mutation {
-	return Mutation{Op: OpEvict, Key: r.Key, Epoch: r.Epoch, Mode: r.Mode, By: r.By}
-}
-
 // RetireRequest deletes the records of unused keys.
 type RetireRequest struct {
 	// Keys lists at most [MaxBatchRetire] keys.
@@ -31,15 +26,6 @@ type RetireRequest struct {
 	Mode Mode
 	// By names the operator; see [EvictRequest.By].
 	By string
-}
-
-// Mutations returns r as a mutation for each key.
-func (r RetireRequest) Mutations() []Mutation {
-	mutations := make([]Mutation, len(r.Keys))
-	for i, key := range r.Keys {
-		mutations[i] = Mutation{Op: OpRetire, Key: key, Mode: r.Mode, By: r.By}
-	}
-	return mutations
 }
 
 // RestoreProgress reports the progress of a restore from a backup.

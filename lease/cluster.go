@@ -1,26 +1,6 @@
 package lease
 
-import (
-	"fmt"
-	"strings"
-)
-
-// MaxClusterIDBytes is the maximum length of a cluster ID.
-const MaxClusterIDBytes = 64
-
-// ValidateClusterID returns an [*InvalidError] if id cannot be a cluster ID.
-func ValidateClusterID(id string) error {
-	const alphabet = "0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ_-"
-	validCharacters := strings.Trim(id, alphabet) == ""
-	if id == "" || len(id) > MaxClusterIDBytes || !validCharacters {
-		return &InvalidError{
-			Field:   "cluster_id",
-			Problem: fmt.Sprintf("is %.80q", id),
-			Limit:   fmt.Sprintf("1 to %d letters, digits, hyphens or underscores", MaxClusterIDBytes),
-		}
-	}
-	return nil
-}
+import "fmt"
 
 // WrongClusterError rejects a request that reached a node of another cluster. It wraps
 // [ErrUnavailable]: nothing was done, and another endpoint may lead to the expected cluster.
@@ -61,14 +41,3 @@ func (e *RolledBackError) Error() string {
 
 // Code returns [CodeRolledBack].
 func (e *RolledBackError) Code() Code { return CodeRolledBack }
-
-// maxLag is the number of log entries that a healthy node may be behind. Nodes report their positions at slightly
-// different times, so it has to exceed what a cluster commits in between.
-const maxLag = 1000
-
-// Lagging reports whether a node has fallen behind its cluster. applied is the last log index that the node has
-// applied, and furthest is the highest such index of any node. A node lags if it is more than 1,000 entries
-// behind, or if it has applied nothing while others have, as after a start.
-func Lagging(applied, furthest uint64) bool {
-	return applied < furthest && (applied == 0 || furthest-applied > maxLag)
-}

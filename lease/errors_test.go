@@ -173,40 +173,9 @@ func TestErrorMessagesQuoteUserInput(t *testing.T) {
 		&lease.ExhaustedError{Resource: "epochs", Key: record.Key},
 		&lease.FencedError{Key: record.Key},
 		&lease.NotWaitingError{Key: record.Key, Owner: record.Owner},
-		lease.ValidateKey(record.Key),
-		lease.Mutation{Op: lease.OpRelease, Key: "k", Owner: record.Owner}.Validate(),
 	} {
 		if strings.ContainsAny(err.Error(), "\n\x1b") {
 			t.Errorf("%q has a control character", err)
 		}
-	}
-}
-
-func TestKeepUnknown(t *testing.T) {
-	unknown := fmt.Errorf("acquire: %w", lease.ErrOutcomeUnknown)
-	for _, c := range []struct {
-		earlier, latest error
-		want            lease.Code
-	}{
-		{unknown, lease.ErrUnavailable, lease.CodeOutcomeUnknown},
-		{unknown, &lease.ExhaustedError{}, lease.CodeOutcomeUnknown},
-		{unknown, &lease.ForbiddenError{}, lease.CodeOutcomeUnknown},
-		{unknown, lease.ErrUnauthenticated, lease.CodeOutcomeUnknown},
-		{unknown, &lease.InvalidError{Field: "ttl_ms"}, lease.CodeOutcomeUnknown},
-		{unknown, &lease.InvalidError{Field: "owner"}, lease.CodeInvalid},
-		{unknown, &lease.HeldError{}, lease.CodeHeld},
-		{unknown, &lease.LostError{}, lease.CodeLost},
-		{unknown, nil, ""},
-		{lease.ErrUnavailable, &lease.ExhaustedError{}, lease.CodeExhausted},
-		{nil, lease.ErrUnavailable, lease.CodeUnavailable},
-	} {
-		if got := lease.KeepUnknown(c.earlier, c.latest); lease.CodeOf(got) != c.want {
-			t.Errorf("KeepUnknown(%v, %v) = %v, want code %q", c.earlier, c.latest, got, c.want)
-		}
-	}
-
-	twice := lease.KeepUnknown(lease.KeepUnknown(unknown, lease.ErrUnauthenticated), lease.ErrUnauthenticated)
-	if strings.Count(twice.Error(), lease.ErrUnauthenticated.Error()) != 1 || errors.Is(twice, lease.ErrUnauthenticated) {
-		t.Errorf("KeepUnknown() after two rejections = %v, want the rejection mentioned once and not wrapped", twice)
 	}
 }

@@ -66,17 +66,12 @@ func ExampleWatcher() {
 }
 
 func ExampleCodeOf() {
-	err := fmt.Errorf("start worker: %w", lease.ValidateKey(""))
+	store := leasetest.NewMemory(lease.NewSystemClock())
+	_, err := store.Get(context.Background(), lease.GetRequest{})
+	err = fmt.Errorf("start worker: %w", err)
 	fmt.Println(lease.CodeOf(err))
 	fmt.Println(err)
 	// Output:
 	// INVALID
 	// start worker: key is empty: it must be 1 to 512 bytes
-}
-
-// A retry that reaches no node does not prove that the first attempt failed.
-func ExampleKeepUnknown() {
-	err := lease.KeepUnknown(lease.ErrOutcomeUnknown, lease.ErrUnavailable)
-	fmt.Println(lease.CodeOf(err))
-	// Output: OUTCOME_UNKNOWN
 }

@@ -1,7 +1,5 @@
 package lease
 
-import "fmt"
-
 // MaxEpochFloor is the highest [InitRequest.EpochFloor]. Each restore from a backup skips many epochs, so it is
 // well below [MaxEpoch].
 const MaxEpochFloor = 1 << 60
@@ -19,25 +17,6 @@ type InitRequest struct {
 	// on the nodes' data directories. So if those are replaced, a delayed or retried request cannot initialize a
 	// second cluster.
 	ExpectedID string
-}
-
-// Validate returns an [*InvalidError] if r is out of bounds.
-func (r InitRequest) Validate() error {
-	if r.EpochFloor > MaxEpochFloor {
-		return &InvalidError{
-			Field:   "epoch_floor",
-			Problem: fmt.Sprintf("is %d", r.EpochFloor),
-			Limit:   fmt.Sprintf("at most %d", uint64(MaxEpochFloor)),
-		}
-	}
-	if r.AwaitRestore && r.EpochFloor > 0 {
-		return &InvalidError{
-			Field:   "epoch_floor",
-			Problem: fmt.Sprintf("is %d", r.EpochFloor),
-			Limit:   "0 with await_restore",
-		}
-	}
-	return nil
 }
 
 // InitResult is the response to an [InitRequest].

@@ -23,9 +23,6 @@ func (t Instant) Sub(u Instant) time.Duration { return time.Duration(t - u) }
 // Millis returns t in milliseconds, rounded down: the form it has on the wire.
 func (t Instant) Millis() int64 { return int64(t) / int64(time.Millisecond) }
 
-// InstantFromMillis is the inverse of [Instant.Millis].
-func InstantFromMillis(ms int64) Instant { return Instant(ms) * Instant(time.Millisecond) }
-
 // Record is the stored state of a key. For a key that was never granted or was retired, only Key is
 // set.
 //
@@ -92,12 +89,13 @@ const (
 	OpRetire Op = 6
 	// OpRestore restores a key from a backup. It appears only in histories.
 	OpRestore Op = 7
-	// OpOpenSession and OpRenewSession apply to a [Session], and have no key.
-	OpOpenSession  Op = 8
-	OpRenewSession Op = 9
-	// OpDetach detaches a lease from the caller's session, which then no longer extends it. The leader proposes it
-	// if the access policy no longer lets the caller hold the key. It appears in no history and has no event.
-	OpDetach Op = 10
+)
+
+// Operations that appear only in the cluster's log.
+const (
+	opOpenSession  Op = 8
+	opRenewSession Op = 9
+	opDetach       Op = 10
 )
 
 // String returns the name used in histories, the CLI and metrics.
@@ -117,50 +115,15 @@ func (op Op) String() string {
 		return "retire"
 	case OpRestore:
 		return "restore"
-	case OpOpenSession:
+	case opOpenSession:
 		return "open_session"
-	case OpRenewSession:
+	case opRenewSession:
 		return "renew_session"
-	case OpDetach:
+	case opDetach:
 		return "detach"
 	default:
 		return fmt.Sprintf("op(%d)", uint8(op))
 	}
-}
-
-// Mutation is an operation on one record or session, in the form in which it is validated,
-// forwarded and logged. Unused fields are zero. It is for implementations of [Store]; applications use the
-// request types.
-type Mutation struct {
-	Op    Op
-	Key   string
-	Owner string
-	// Epoch identifies the lease to renew, release, forget or evict.
-	Epoch uint64
-	// TTL is the duration requested by an acquire or renew, or for a new session.
-	TTL time.Duration
-	// Keep is the delay of a release; see [ReleaseRequest.Keep].
-	Keep time.Duration
-	// RequestID is the idempotency key of an acquire. It may be empty.
-	RequestID string
-	// Attributes are stored by an acquire. Do not modify the map.
-	Attributes map[string]string
-	// Quota limits an acquire whose key has its prefix; nil for none. The leader sets it from its
-	// policy, and clients cannot send it. Read only.
-	Quota *PrefixQuota
-	// Mode selects the variant of an evict or retire.
-	Mode Mode
-	// By names the operator of an evict or retire, for the history.
-	By string
-	// Session is the session to renew or to detach from, or that of a [RenewRequest].
-	Session SessionID
-	// Acknowledged is [RenewSessionRequest.Acknowledged].
-	Acknowledged uint64
-	// Identity is the authenticated caller of a mutation that opens or names a session. The leader sets it, and
-	// clients cannot send it.
-	Identity string
-	// SessionQuota limits the unexpired sessions of Identity; 0 for no limit. The leader sets this too.
-	SessionQuota uint64
 }
 
 // Mode is a variant of [OpEvict] or [OpRetire].
@@ -174,10 +137,7 @@ const (
 	// EvictNow ends the lease immediately. The owner finds out on its next request; until then,
 	// only the fencing token protects the resource.
 	EvictNow Mode = 2
-	// RetireIdle retires a key that has been free for at least a minute. The leader uses it for
-	// automatic cleanup.
-	RetireIdle Mode = 3
-	// RetireFree retires a free key. Like RetireIdle, it rejects a [Record.Permanent] one.
+	// RetireFree retires a free key, unless it is [Record.Permanent].
 	RetireFree Mode = 4
 	// RetireWithFloor retires a free key even if it is permanent, and discards its forgotten floor.
 	RetireWithFloor Mode = 5

@@ -1,7 +1,6 @@
 package lease_test
 
 import (
-	"reflect"
 	"testing"
 	"time"
 
@@ -28,16 +27,8 @@ func TestInstantMillis(t *testing.T) {
 	}
 }
 
-func TestInstantFromMillis(t *testing.T) {
-	for _, ms := range []int64{0, 1, 1_764_000_000_123} {
-		instant := lease.InstantFromMillis(ms)
-		assert.Equal(t, ms*1_000_000, int64(instant), "nanoseconds")
-		assert.Equal(t, ms, instant.Millis(), "round trip")
-	}
-}
-
 func TestInstantArithmetic(t *testing.T) {
-	start := lease.InstantFromMillis(1000)
+	start := lease.Instant(time.Second)
 	end := start.Add(250 * time.Millisecond)
 	assert.Equal(t, int64(1250), end.Millis())
 	assert.Equal(t, 250*time.Millisecond, end.Sub(start))
@@ -45,7 +36,7 @@ func TestInstantArithmetic(t *testing.T) {
 }
 
 func TestRecordExpiresAtLeaseUntil(t *testing.T) {
-	end := lease.InstantFromMillis(1000)
+	end := lease.Instant(time.Second)
 	granted := lease.Record{Key: "k", Owner: "o", Epoch: 1, LeaseUntil: end}
 	for _, c := range []struct {
 		record    lease.Record
@@ -80,35 +71,6 @@ func TestOpNumbersAndNamesAreStable(t *testing.T) {
 	} {
 		if uint8(op) != c.number || op.String() != c.name {
 			t.Errorf("op %d is %q, want %d and %q", op, op, c.number, c.name)
-		}
-	}
-}
-
-func TestRequestsAsMutations(t *testing.T) {
-	attributes := map[string]string{"addr": "h:1"}
-	for name, c := range map[string]struct{ got, want lease.Mutation }{
-		"acquire": {
-			lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Second, RequestID: "id", Attributes: attributes}.Mutation(),
-			lease.Mutation{Op: lease.OpAcquire, Key: "k", Owner: "o", TTL: time.Second, RequestID: "id", Attributes: attributes},
-		},
-		"renew": {
-			lease.RenewRequest{Key: "k", Owner: "o", Epoch: 2, TTL: time.Second}.Mutation(),
-			lease.Mutation{Op: lease.OpRenew, Key: "k", Owner: "o", Epoch: 2, TTL: time.Second},
-		},
-		"release": {
-			lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 2}.Mutation(),
-			lease.Mutation{Op: lease.OpRelease, Key: "k", Owner: "o", Epoch: 2},
-		},
-		"forget": {
-			lease.ForgetRequest{Key: "k", Owner: "o", Epoch: 2}.Mutation(),
-			lease.Mutation{Op: lease.OpForget, Key: "k", Owner: "o", Epoch: 2},
-		},
-	} {
-		if !reflect.DeepEqual(c.got, c.want) {
-			t.Errorf("%s is %+v, want %+v", name, c.got, c.want)
-		}
-		if err := c.got.Validate(); err != nil {
-			t.Errorf("%s: Validate() = %v, want nil", name, err)
 		}
 	}
 }

@@ -1,9 +1,6 @@
 package lease
 
-import (
-	"fmt"
-	"strings"
-)
+import "fmt"
 
 // MemberAction is a kind of cluster membership change.
 type MemberAction string
@@ -29,33 +26,6 @@ const (
 type MemberChange struct {
 	Action MemberAction
 	ID     string
-}
-
-const (
-	maxMemberIDBytes = 64
-	// MemberIDLimit describes valid node IDs, for use in error messages.
-	MemberIDLimit = "1 to 64 of a-z, 0-9 and -"
-)
-
-// ValidateMemberID returns an [*InvalidError] if id is not a valid node ID.
-func ValidateMemberID(id string) error {
-	if id == "" || len(id) > maxMemberIDBytes || strings.Trim(id, "abcdefghijklmnopqrstuvwxyz0123456789-") != "" {
-		return &InvalidError{Field: "id", Problem: fmt.Sprintf("is %q", id), Limit: MemberIDLimit}
-	}
-	return nil
-}
-
-// Validate returns an [*InvalidError] if the action or the ID is invalid.
-func (c MemberChange) Validate() error {
-	switch c.Action {
-	case MemberAdd, MemberPromote, MemberDemote, MemberRemove, MemberReplace, MemberTransfer:
-		return ValidateMemberID(c.ID)
-	}
-	return &InvalidError{
-		Field:   "action",
-		Problem: fmt.Sprintf("is %.80q", string(c.Action)),
-		Limit:   "one of add, promote, demote, remove, replace and transfer",
-	}
 }
 
 func (c MemberChange) String() string { return fmt.Sprintf("%s member %q", c.Action, c.ID) }

@@ -9,13 +9,6 @@ import (
 // reuses an ID, even after a restore. It is not a credential: every read shows it.
 type SessionID uint64
 
-// One page of [SessionResult.Detached] has at most MaxDetachedKeys keys, with MaxDetachedBytes in
-// total. A store may return smaller pages.
-const (
-	MaxDetachedKeys  = 10_000
-	MaxDetachedBytes = 512 << 10
-)
-
 // Session keeps any number of leases alive with one renewal. Package holder manages sessions
 // automatically; use them directly only to implement a holder.
 //
@@ -55,11 +48,6 @@ type OpenSessionRequest struct {
 	OnAttempt func(error)
 }
 
-// Mutation returns r as a mutation.
-func (r OpenSessionRequest) Mutation() Mutation {
-	return Mutation{Op: OpOpenSession, Owner: r.Owner, TTL: r.TTL}
-}
-
 // RenewSessionRequest is the argument of [Store.RenewSession].
 type RenewSessionRequest struct {
 	Session SessionID
@@ -73,28 +61,6 @@ type RenewSessionRequest struct {
 	// Clock and OnAttempt work as in [AcquireRequest].
 	Clock     Clock
 	OnAttempt func(error)
-}
-
-// Mutation returns the renewal as a mutation, without the releases.
-func (r RenewSessionRequest) Mutation() Mutation {
-	return Mutation{Op: OpRenewSession, Session: r.Session, Owner: r.Owner, Acknowledged: r.Acknowledged}
-}
-
-// Validate returns an [*InvalidError] for the first invalid field, or nil.
-func (r RenewSessionRequest) Validate() error {
-	if len(r.Releases) > MaxBatchRelease {
-		return &InvalidError{
-			Field:   "releases",
-			Problem: fmt.Sprintf("has %d elements", len(r.Releases)),
-			Limit:   fmt.Sprintf("at most %d", MaxBatchRelease),
-		}
-	}
-	for _, release := range r.Releases {
-		if err := release.ValidateInBatch(); err != nil {
-			return err
-		}
-	}
-	return r.Mutation().Validate()
 }
 
 // SessionResult is the result of opening or renewing a session.

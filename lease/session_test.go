@@ -1,9 +1,7 @@
 package lease_test
 
 import (
-	"slices"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 
@@ -27,33 +25,5 @@ func TestDetachedSince(t *testing.T) {
 		keys, ok := result.DetachedSince(uint64(processed))
 		assert.Equal(t, want, keys, "after %d", processed)
 		assert.Equal(t, want != nil, ok, "after %d", processed)
-	}
-}
-
-func TestSessionRequestsAreValidated(t *testing.T) {
-	release := lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 1}
-	renewal := func(n int, r lease.ReleaseRequest) lease.RenewSessionRequest {
-		return lease.RenewSessionRequest{Session: lease.MaxEpoch, Owner: "o", Releases: slices.Repeat([]lease.ReleaseRequest{r}, n)}
-	}
-	for i, c := range []struct {
-		field   string // empty if valid
-		request interface{ Validate() error }
-	}{
-		{"", lease.OpenSessionRequest{Owner: "o", TTL: lease.MinTTL}.Mutation()},
-		{"owner", lease.OpenSessionRequest{TTL: time.Second}.Mutation()},
-		{"ttl", lease.OpenSessionRequest{Owner: "o"}.Mutation()},
-		{"", renewal(lease.MaxBatchRelease, release)},
-		{"releases", renewal(lease.MaxBatchRelease+1, release)},
-		{"to", renewal(1, lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 1, To: "p"})},
-		{"owner", lease.RenewSessionRequest{Session: 1}},
-		{"session", lease.RenewSessionRequest{Owner: "o"}},
-		{"session", lease.RenewSessionRequest{Owner: "o", Session: lease.MaxEpoch + 1}},
-	} {
-		var invalid *lease.InvalidError
-		if err := c.request.Validate(); c.field == "" {
-			assert.NoError(t, err, "case %d", i)
-		} else if assert.ErrorAs(t, err, &invalid, "case %d", i) {
-			assert.Equal(t, c.field, invalid.Field, "case %d", i)
-		}
 	}
 }

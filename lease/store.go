@@ -2,7 +2,6 @@ package lease
 
 import (
 	"context"
-	"strings"
 	"time"
 )
 
@@ -80,9 +79,7 @@ type Store interface {
 // Outcome is the result of one operation in a batch. Exactly one field is set.
 type Outcome struct {
 	Result Result
-	// Session replaces Result for a [Mutation] that opens or renews a session.
-	Session *SessionResult
-	Err     error
+	Err    error
 }
 
 // AcquireRequest is the argument of [Store.Acquire].
@@ -117,18 +114,6 @@ type AcquireRequest struct {
 	OnAttempt func(error)
 }
 
-// Mutation returns r as a mutation.
-func (r AcquireRequest) Mutation() Mutation {
-	return Mutation{
-		Op:         OpAcquire,
-		Key:        r.Key,
-		Owner:      r.Owner,
-		TTL:        r.TTL,
-		RequestID:  r.RequestID,
-		Attributes: r.Attributes,
-	}
-}
-
 // RenewRequest is the argument of [Store.Renew].
 type RenewRequest struct {
 	Key   string
@@ -143,11 +128,6 @@ type RenewRequest struct {
 	// every request.
 	Clock     Clock
 	OnAttempt func(error)
-}
-
-// Mutation returns r as a mutation.
-func (r RenewRequest) Mutation() Mutation {
-	return Mutation{Op: OpRenew, Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, TTL: r.TTL, Session: r.Session}
 }
 
 // ReleaseRequest is the argument of [Store.Release].
@@ -166,47 +146,12 @@ type ReleaseRequest struct {
 	Keep time.Duration
 }
 
-// Validate returns an [*InvalidError] for the first invalid field, or nil.
-func (r ReleaseRequest) Validate() error {
-	if err := r.Mutation().Validate(); err != nil {
-		return err
-	}
-	if r.To == "" {
-		return nil
-	}
-	if r.Keep > 0 {
-		return &InvalidError{Field: "keep", Problem: "is set in a handoff", Limit: "0"}
-	}
-	return validateOwner("to", r.To)
-}
-
-// ValidateInBatch is like Validate, but also requires To to be empty.
-func (r ReleaseRequest) ValidateInBatch() error {
-	if err := r.Mutation().Validate(); err != nil {
-		return err
-	}
-	if r.To == "" {
-		return nil
-	}
-	return &InvalidError{Field: "to", Problem: "is set in a batch", Limit: "empty: release this key separately"}
-}
-
-// Mutation returns r as a mutation.
-func (r ReleaseRequest) Mutation() Mutation {
-	return Mutation{Op: OpRelease, Key: r.Key, Owner: r.Owner, Epoch: r.Epoch, Keep: r.Keep}
-}
-
 // ForgetRequest is the argument of [Store.Forget], which marks all application state written for
 // the key so far as erased.
 type ForgetRequest struct {
 	Key   string
 	Owner string
 	Epoch uint64
-}
-
-// Mutation returns r as a mutation.
-func (r ForgetRequest) Mutation() Mutation {
-	return Mutation{Op: OpForget, Key: r.Key, Owner: r.Owner, Epoch: r.Epoch}
 }
 
 // Consistency is the consistency level of a read.
@@ -269,17 +214,6 @@ type HistoryRequest struct {
 	PageSize int
 	// PageToken is the NextPageToken of the previous page, or empty for the first.
 	PageToken string
-}
-
-// Validate returns an [*InvalidError] if Key or Prefix is invalid, or if both are set.
-func (r HistoryRequest) Validate() error { return validateScope(r.Key, r.Prefix) }
-
-// Matches reports whether e passes the filters of r.
-func (r HistoryRequest) Matches(e HistoryEntry) bool {
-	if r.Key != "" && e.Key != r.Key {
-		return false
-	}
-	return e.Index >= r.FromIndex && strings.HasPrefix(e.Key, r.Prefix)
 }
 
 // HistoryPage is a page of history.

@@ -52,20 +52,6 @@ type WatchRequest struct {
 	Selection Selection
 }
 
-// Validate returns an [*InvalidError] if Key or Prefix is invalid, or if both are set.
-func (r WatchRequest) Validate() error { return validateScope(r.Key, r.Prefix) }
-
-// validateScope checks a request for one key, or for those with a prefix.
-func validateScope(key, prefix string) error {
-	if key == "" {
-		return ValidatePrefix(prefix)
-	}
-	if prefix != "" {
-		return &InvalidError{Field: "prefix", Problem: "is set together with key", Limit: "empty if key is set"}
-	}
-	return ValidateKey(key)
-}
-
 // Position is a point in a cluster's log: everything up to Index has been seen. It is valid for any
 // watch on any node of that cluster. The zero value means no position.
 type Position struct {
@@ -163,36 +149,6 @@ func (k EventKind) String() string {
 	return eventKinds[k]
 }
 
-// ParseEventKind is the inverse of [EventKind.String]. It returns false for an unknown name.
-func ParseEventKind(word string) (k EventKind, ok bool) {
-	for k := Acquired; k <= Restored; k++ {
-		if eventKinds[k] == word {
-			return k, true
-		}
-	}
-	return 0, false
-}
-
-// EventKindOf returns the kind of event that a successful op produces.
-func EventKindOf(op Op) EventKind {
-	switch op {
-	case OpAcquire:
-		return Acquired
-	case OpRenew:
-		return Renewed
-	case OpRelease:
-		return Released
-	case OpEvict:
-		return Evicted
-	case OpRetire:
-		return Retired
-	case OpRestore:
-		return Restored
-	default: // OpForget; the operations on sessions have no events
-		return Forgotten
-	}
-}
-
 // Event is a change to a key.
 type Event struct {
 	Kind EventKind
@@ -229,17 +185,3 @@ func (e *CompactedError) Error() string {
 
 // Code returns [CodeCompacted].
 func (e *CompactedError) Code() Code { return CodeCompacted }
-
-// WatchTooSlowError ends a watch whose reader fell behind. Resume after Last.
-type WatchTooSlowError struct {
-	// Last is the position of the last update known to have been read; its Index is 0 if there was
-	// none. Updates received after it are still valid.
-	Last Position
-}
-
-func (e *WatchTooSlowError) Error() string {
-	return fmt.Sprintf("watch closed because the client reads too slowly: resume after position %s", e.Last)
-}
-
-// Code returns [CodeWatchTooSlow].
-func (e *WatchTooSlowError) Code() Code { return CodeWatchTooSlow }

@@ -94,343 +94,6 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Method is a method of LeaseService that can be called on a stream.
-type Method int32
-
-const (
-	Method_METHOD_UNSPECIFIED Method = 0
-	// wait_ms must be 0.
-	Method_METHOD_ACQUIRE       Method = 1
-	Method_METHOD_RENEW         Method = 2
-	Method_METHOD_RELEASE       Method = 3
-	Method_METHOD_FORGET        Method = 4
-	Method_METHOD_GET           Method = 5
-	Method_METHOD_OPEN_SESSION  Method = 6
-	Method_METHOD_RENEW_SESSION Method = 7
-)
-
-// Enum value maps for Method.
-var (
-	Method_name = map[int32]string{
-		0: "METHOD_UNSPECIFIED",
-		1: "METHOD_ACQUIRE",
-		2: "METHOD_RENEW",
-		3: "METHOD_RELEASE",
-		4: "METHOD_FORGET",
-		5: "METHOD_GET",
-		6: "METHOD_OPEN_SESSION",
-		7: "METHOD_RENEW_SESSION",
-	}
-	Method_value = map[string]int32{
-		"METHOD_UNSPECIFIED":   0,
-		"METHOD_ACQUIRE":       1,
-		"METHOD_RENEW":         2,
-		"METHOD_RELEASE":       3,
-		"METHOD_FORGET":        4,
-		"METHOD_GET":           5,
-		"METHOD_OPEN_SESSION":  6,
-		"METHOD_RENEW_SESSION": 7,
-	}
-)
-
-func (x Method) Enum() *Method {
-	p := new(Method)
-	*p = x
-	return p
-}
-
-func (x Method) String() string {
-	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
-}
-
-func (Method) Descriptor() protoreflect.EnumDescriptor {
-	return file_api_leasepb_lease_proto_enumTypes[0].Descriptor()
-}
-
-func (Method) Type() protoreflect.EnumType {
-	return &file_api_leasepb_lease_proto_enumTypes[0]
-}
-
-func (x Method) Number() protoreflect.EnumNumber {
-	return protoreflect.EnumNumber(x)
-}
-
-// Deprecated: Use Method.Descriptor instead.
-func (Method) EnumDescriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{0}
-}
-
-// CallBatch is 1 to 1000 calls, at most 1 MiB.
-type CallBatch struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Calls         []*Call                `protobuf:"bytes,1,rep,name=calls,proto3" json:"calls,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CallBatch) Reset() {
-	*x = CallBatch{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[0]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CallBatch) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CallBatch) ProtoMessage() {}
-
-func (x *CallBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[0]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CallBatch.ProtoReflect.Descriptor instead.
-func (*CallBatch) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{0}
-}
-
-func (x *CallBatch) GetCalls() []*Call {
-	if x != nil {
-		return x.Calls
-	}
-	return nil
-}
-
-// Call starts or cancels one call.
-type Call struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Must be unique among the calls in flight on the stream.
-	Id     uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	Method Method `protobuf:"varint,2,opt,name=method,proto3,enum=leasenode.v1.Method" json:"method,omitempty"`
-	// The timeout of the call; 0 for the default.
-	TimeoutMs int64 `protobuf:"varint,3,opt,name=timeout_ms,proto3" json:"timeout_ms,omitempty"`
-	// The encoded request of the method, at most 16 KiB.
-	Request []byte `protobuf:"bytes,4,opt,name=request,proto3" json:"request,omitempty"`
-	// Cancels the call with this id. There may still be a reply. Nothing else is set.
-	Cancel bool `protobuf:"varint,5,opt,name=cancel,proto3" json:"cancel,omitempty"`
-	// The W3C Trace Context traceparent; empty if the call is not traced. Ignored
-	// if longer than 128 bytes.
-	Traceparent []byte `protobuf:"bytes,6,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
-	// The identity or address of the client for which a node forwards the call. Ignored on the API port.
-	Flow []byte `protobuf:"bytes,7,opt,name=flow,proto3" json:"flow,omitempty"`
-	// The request header "leasenode-cluster-id" of this call.
-	ClusterId     []byte `protobuf:"bytes,50,opt,name=cluster_id,proto3" json:"cluster_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Call) Reset() {
-	*x = Call{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Call) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Call) ProtoMessage() {}
-
-func (x *Call) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Call.ProtoReflect.Descriptor instead.
-func (*Call) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *Call) GetId() uint64 {
-	if x != nil {
-		return x.Id
-	}
-	return 0
-}
-
-func (x *Call) GetMethod() Method {
-	if x != nil {
-		return x.Method
-	}
-	return Method_METHOD_UNSPECIFIED
-}
-
-func (x *Call) GetTimeoutMs() int64 {
-	if x != nil {
-		return x.TimeoutMs
-	}
-	return 0
-}
-
-func (x *Call) GetRequest() []byte {
-	if x != nil {
-		return x.Request
-	}
-	return nil
-}
-
-func (x *Call) GetCancel() bool {
-	if x != nil {
-		return x.Cancel
-	}
-	return false
-}
-
-func (x *Call) GetTraceparent() []byte {
-	if x != nil {
-		return x.Traceparent
-	}
-	return nil
-}
-
-func (x *Call) GetFlow() []byte {
-	if x != nil {
-		return x.Flow
-	}
-	return nil
-}
-
-func (x *Call) GetClusterId() []byte {
-	if x != nil {
-		return x.ClusterId
-	}
-	return nil
-}
-
-// ReplyBatch is one or more replies.
-type ReplyBatch struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Replies       []*Reply               `protobuf:"bytes,1,rep,name=replies,proto3" json:"replies,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ReplyBatch) Reset() {
-	*x = ReplyBatch{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[2]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ReplyBatch) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ReplyBatch) ProtoMessage() {}
-
-func (x *ReplyBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[2]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ReplyBatch.ProtoReflect.Descriptor instead.
-func (*ReplyBatch) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{2}
-}
-
-func (x *ReplyBatch) GetReplies() []*Reply {
-	if x != nil {
-		return x.Replies
-	}
-	return nil
-}
-
-// Reply is the response to one call.
-type Reply struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Id    uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	// The encoded response of the method.
-	Response []byte `protobuf:"bytes,2,opt,name=response,proto3" json:"response,omitempty"`
-	// An encoded google.rpc.Status, set instead of response if the call failed.
-	Status []byte `protobuf:"bytes,3,opt,name=status,proto3" json:"status,omitempty"`
-	// The response header "leasenode-cluster-id" of this call.
-	ClusterId     string `protobuf:"bytes,50,opt,name=cluster_id,proto3" json:"cluster_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Reply) Reset() {
-	*x = Reply{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[3]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Reply) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Reply) ProtoMessage() {}
-
-func (x *Reply) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[3]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Reply.ProtoReflect.Descriptor instead.
-func (*Reply) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{3}
-}
-
-func (x *Reply) GetId() uint64 {
-	if x != nil {
-		return x.Id
-	}
-	return 0
-}
-
-func (x *Reply) GetResponse() []byte {
-	if x != nil {
-		return x.Response
-	}
-	return nil
-}
-
-func (x *Reply) GetStatus() []byte {
-	if x != nil {
-		return x.Status
-	}
-	return nil
-}
-
-func (x *Reply) GetClusterId() string {
-	if x != nil {
-		return x.ClusterId
-	}
-	return ""
-}
-
 // Lease is the state of a key.
 type Lease struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -466,7 +129,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[4]
+	mi := &file_api_leasepb_lease_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -478,7 +141,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[4]
+	mi := &file_api_leasepb_lease_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -491,7 +154,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{4}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{0}
 }
 
 func (x *Lease) GetKey() string {
@@ -583,7 +246,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[5]
+	mi := &file_api_leasepb_lease_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -595,7 +258,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[5]
+	mi := &file_api_leasepb_lease_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -608,7 +271,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{5}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *Record) GetKey() string {
@@ -700,7 +363,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[6]
+	mi := &file_api_leasepb_lease_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -712,7 +375,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[6]
+	mi := &file_api_leasepb_lease_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -725,7 +388,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{6}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Result) GetKey() string {
@@ -828,7 +491,7 @@ type Leader struct {
 
 func (x *Leader) Reset() {
 	*x = Leader{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[7]
+	mi := &file_api_leasepb_lease_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -840,7 +503,7 @@ func (x *Leader) String() string {
 func (*Leader) ProtoMessage() {}
 
 func (x *Leader) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[7]
+	mi := &file_api_leasepb_lease_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -853,7 +516,7 @@ func (x *Leader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Leader.ProtoReflect.Descriptor instead.
 func (*Leader) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{7}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Leader) GetId() string {
@@ -890,7 +553,7 @@ type Rejection struct {
 
 func (x *Rejection) Reset() {
 	*x = Rejection{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[8]
+	mi := &file_api_leasepb_lease_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -902,7 +565,7 @@ func (x *Rejection) String() string {
 func (*Rejection) ProtoMessage() {}
 
 func (x *Rejection) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[8]
+	mi := &file_api_leasepb_lease_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -915,7 +578,7 @@ func (x *Rejection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rejection.ProtoReflect.Descriptor instead.
 func (*Rejection) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{8}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Rejection) GetRecord() *Lease {
@@ -955,7 +618,7 @@ type AcquireRequest struct {
 
 func (x *AcquireRequest) Reset() {
 	*x = AcquireRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[9]
+	mi := &file_api_leasepb_lease_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -967,7 +630,7 @@ func (x *AcquireRequest) String() string {
 func (*AcquireRequest) ProtoMessage() {}
 
 func (x *AcquireRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[9]
+	mi := &file_api_leasepb_lease_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -980,7 +643,7 @@ func (x *AcquireRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcquireRequest.ProtoReflect.Descriptor instead.
 func (*AcquireRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{9}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *AcquireRequest) GetKey() string {
@@ -1050,7 +713,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[10]
+	mi := &file_api_leasepb_lease_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1062,7 +725,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[10]
+	mi := &file_api_leasepb_lease_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1075,7 +738,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{10}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *RenewRequest) GetKey() string {
@@ -1123,7 +786,7 @@ type BatchRenewRequest struct {
 
 func (x *BatchRenewRequest) Reset() {
 	*x = BatchRenewRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[11]
+	mi := &file_api_leasepb_lease_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1135,7 +798,7 @@ func (x *BatchRenewRequest) String() string {
 func (*BatchRenewRequest) ProtoMessage() {}
 
 func (x *BatchRenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[11]
+	mi := &file_api_leasepb_lease_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1148,7 +811,7 @@ func (x *BatchRenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchRenewRequest.ProtoReflect.Descriptor instead.
 func (*BatchRenewRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{11}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *BatchRenewRequest) GetRenewals() []*RenewRequest {
@@ -1171,7 +834,7 @@ type BatchResponse struct {
 
 func (x *BatchResponse) Reset() {
 	*x = BatchResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[12]
+	mi := &file_api_leasepb_lease_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1183,7 +846,7 @@ func (x *BatchResponse) String() string {
 func (*BatchResponse) ProtoMessage() {}
 
 func (x *BatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[12]
+	mi := &file_api_leasepb_lease_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1196,7 +859,7 @@ func (x *BatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchResponse.ProtoReflect.Descriptor instead.
 func (*BatchResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{12}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *BatchResponse) GetResults() []*BatchResult {
@@ -1231,7 +894,7 @@ type BatchResult struct {
 
 func (x *BatchResult) Reset() {
 	*x = BatchResult{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[13]
+	mi := &file_api_leasepb_lease_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1243,7 +906,7 @@ func (x *BatchResult) String() string {
 func (*BatchResult) ProtoMessage() {}
 
 func (x *BatchResult) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[13]
+	mi := &file_api_leasepb_lease_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1256,7 +919,7 @@ func (x *BatchResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchResult.ProtoReflect.Descriptor instead.
 func (*BatchResult) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{13}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *BatchResult) GetResult() isBatchResult_Result {
@@ -1337,7 +1000,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[14]
+	mi := &file_api_leasepb_lease_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1349,7 +1012,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[14]
+	mi := &file_api_leasepb_lease_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1362,7 +1025,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{14}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Failure) GetReason() string {
@@ -1412,7 +1075,7 @@ type ErrorResponse struct {
 
 func (x *ErrorResponse) Reset() {
 	*x = ErrorResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[15]
+	mi := &file_api_leasepb_lease_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1424,7 +1087,7 @@ func (x *ErrorResponse) String() string {
 func (*ErrorResponse) ProtoMessage() {}
 
 func (x *ErrorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[15]
+	mi := &file_api_leasepb_lease_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1437,7 +1100,7 @@ func (x *ErrorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorResponse.ProtoReflect.Descriptor instead.
 func (*ErrorResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{15}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ErrorResponse) GetError() *Failure {
@@ -1473,7 +1136,7 @@ type ReleaseRequest struct {
 
 func (x *ReleaseRequest) Reset() {
 	*x = ReleaseRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[16]
+	mi := &file_api_leasepb_lease_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1485,7 +1148,7 @@ func (x *ReleaseRequest) String() string {
 func (*ReleaseRequest) ProtoMessage() {}
 
 func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[16]
+	mi := &file_api_leasepb_lease_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1498,7 +1161,7 @@ func (x *ReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{16}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ReleaseRequest) GetKey() string {
@@ -1546,7 +1209,7 @@ type BatchReleaseRequest struct {
 
 func (x *BatchReleaseRequest) Reset() {
 	*x = BatchReleaseRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[17]
+	mi := &file_api_leasepb_lease_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1558,7 +1221,7 @@ func (x *BatchReleaseRequest) String() string {
 func (*BatchReleaseRequest) ProtoMessage() {}
 
 func (x *BatchReleaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[17]
+	mi := &file_api_leasepb_lease_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1571,7 +1234,7 @@ func (x *BatchReleaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchReleaseRequest.ProtoReflect.Descriptor instead.
 func (*BatchReleaseRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{17}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *BatchReleaseRequest) GetReleases() []*ReleaseRequest {
@@ -1592,7 +1255,7 @@ type OpenSessionRequest struct {
 
 func (x *OpenSessionRequest) Reset() {
 	*x = OpenSessionRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[18]
+	mi := &file_api_leasepb_lease_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1604,7 +1267,7 @@ func (x *OpenSessionRequest) String() string {
 func (*OpenSessionRequest) ProtoMessage() {}
 
 func (x *OpenSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[18]
+	mi := &file_api_leasepb_lease_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1617,7 +1280,7 @@ func (x *OpenSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSessionRequest.ProtoReflect.Descriptor instead.
 func (*OpenSessionRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{18}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *OpenSessionRequest) GetOwner() string {
@@ -1650,7 +1313,7 @@ type RenewSessionRequest struct {
 
 func (x *RenewSessionRequest) Reset() {
 	*x = RenewSessionRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[19]
+	mi := &file_api_leasepb_lease_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1662,7 +1325,7 @@ func (x *RenewSessionRequest) String() string {
 func (*RenewSessionRequest) ProtoMessage() {}
 
 func (x *RenewSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[19]
+	mi := &file_api_leasepb_lease_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1675,7 +1338,7 @@ func (x *RenewSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewSessionRequest.ProtoReflect.Descriptor instead.
 func (*RenewSessionRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{19}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RenewSessionRequest) GetSession() uint64 {
@@ -1727,7 +1390,7 @@ type Session struct {
 
 func (x *Session) Reset() {
 	*x = Session{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[20]
+	mi := &file_api_leasepb_lease_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1739,7 +1402,7 @@ func (x *Session) String() string {
 func (*Session) ProtoMessage() {}
 
 func (x *Session) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[20]
+	mi := &file_api_leasepb_lease_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1752,7 +1415,7 @@ func (x *Session) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Session.ProtoReflect.Descriptor instead.
 func (*Session) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{20}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Session) GetSession() uint64 {
@@ -1836,7 +1499,7 @@ type SessionResponse struct {
 
 func (x *SessionResponse) Reset() {
 	*x = SessionResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[21]
+	mi := &file_api_leasepb_lease_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1848,7 +1511,7 @@ func (x *SessionResponse) String() string {
 func (*SessionResponse) ProtoMessage() {}
 
 func (x *SessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[21]
+	mi := &file_api_leasepb_lease_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1861,7 +1524,7 @@ func (x *SessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionResponse.ProtoReflect.Descriptor instead.
 func (*SessionResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{21}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SessionResponse) GetSession() uint64 {
@@ -1962,7 +1625,7 @@ type SessionsRequest struct {
 
 func (x *SessionsRequest) Reset() {
 	*x = SessionsRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[22]
+	mi := &file_api_leasepb_lease_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1974,7 +1637,7 @@ func (x *SessionsRequest) String() string {
 func (*SessionsRequest) ProtoMessage() {}
 
 func (x *SessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[22]
+	mi := &file_api_leasepb_lease_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1987,7 +1650,7 @@ func (x *SessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionsRequest.ProtoReflect.Descriptor instead.
 func (*SessionsRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{22}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SessionsRequest) GetAfter() uint64 {
@@ -2024,7 +1687,7 @@ type SessionsResponse struct {
 
 func (x *SessionsResponse) Reset() {
 	*x = SessionsResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[23]
+	mi := &file_api_leasepb_lease_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2036,7 +1699,7 @@ func (x *SessionsResponse) String() string {
 func (*SessionsResponse) ProtoMessage() {}
 
 func (x *SessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[23]
+	mi := &file_api_leasepb_lease_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2049,7 +1712,7 @@ func (x *SessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionsResponse.ProtoReflect.Descriptor instead.
 func (*SessionsResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{23}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SessionsResponse) GetSessions() []*Session {
@@ -2091,7 +1754,7 @@ type ForgetRequest struct {
 
 func (x *ForgetRequest) Reset() {
 	*x = ForgetRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[24]
+	mi := &file_api_leasepb_lease_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2103,7 +1766,7 @@ func (x *ForgetRequest) String() string {
 func (*ForgetRequest) ProtoMessage() {}
 
 func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[24]
+	mi := &file_api_leasepb_lease_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2116,7 +1779,7 @@ func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetRequest.ProtoReflect.Descriptor instead.
 func (*ForgetRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{24}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ForgetRequest) GetKey() string {
@@ -2156,7 +1819,7 @@ type EvictRequest struct {
 
 func (x *EvictRequest) Reset() {
 	*x = EvictRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[25]
+	mi := &file_api_leasepb_lease_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2168,7 +1831,7 @@ func (x *EvictRequest) String() string {
 func (*EvictRequest) ProtoMessage() {}
 
 func (x *EvictRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[25]
+	mi := &file_api_leasepb_lease_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2181,7 +1844,7 @@ func (x *EvictRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EvictRequest.ProtoReflect.Descriptor instead.
 func (*EvictRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{25}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *EvictRequest) GetKey() string {
@@ -2227,7 +1890,7 @@ type RetireRequest struct {
 
 func (x *RetireRequest) Reset() {
 	*x = RetireRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[26]
+	mi := &file_api_leasepb_lease_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2239,7 +1902,7 @@ func (x *RetireRequest) String() string {
 func (*RetireRequest) ProtoMessage() {}
 
 func (x *RetireRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[26]
+	mi := &file_api_leasepb_lease_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2252,7 +1915,7 @@ func (x *RetireRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireRequest.ProtoReflect.Descriptor instead.
 func (*RetireRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{26}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RetireRequest) GetKeys() []string {
@@ -2288,7 +1951,7 @@ type GetRequest struct {
 
 func (x *GetRequest) Reset() {
 	*x = GetRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[27]
+	mi := &file_api_leasepb_lease_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2300,7 +1963,7 @@ func (x *GetRequest) String() string {
 func (*GetRequest) ProtoMessage() {}
 
 func (x *GetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[27]
+	mi := &file_api_leasepb_lease_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2313,7 +1976,7 @@ func (x *GetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRequest.ProtoReflect.Descriptor instead.
 func (*GetRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{27}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GetRequest) GetKey() string {
@@ -2348,7 +2011,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[28]
+	mi := &file_api_leasepb_lease_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2360,7 +2023,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[28]
+	mi := &file_api_leasepb_lease_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2373,7 +2036,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{28}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ListRequest) GetPrefix() string {
@@ -2425,7 +2088,7 @@ type ListResponse struct {
 
 func (x *ListResponse) Reset() {
 	*x = ListResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[29]
+	mi := &file_api_leasepb_lease_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2437,7 +2100,7 @@ func (x *ListResponse) String() string {
 func (*ListResponse) ProtoMessage() {}
 
 func (x *ListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[29]
+	mi := &file_api_leasepb_lease_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2450,7 +2113,7 @@ func (x *ListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListResponse.ProtoReflect.Descriptor instead.
 func (*ListResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{29}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ListResponse) GetLeases() []*Lease {
@@ -2501,7 +2164,7 @@ type HistoryRequest struct {
 
 func (x *HistoryRequest) Reset() {
 	*x = HistoryRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[30]
+	mi := &file_api_leasepb_lease_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2513,7 +2176,7 @@ func (x *HistoryRequest) String() string {
 func (*HistoryRequest) ProtoMessage() {}
 
 func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[30]
+	mi := &file_api_leasepb_lease_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2526,7 +2189,7 @@ func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryRequest.ProtoReflect.Descriptor instead.
 func (*HistoryRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{30}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *HistoryRequest) GetKey() string {
@@ -2583,7 +2246,7 @@ type HistoryResponse struct {
 
 func (x *HistoryResponse) Reset() {
 	*x = HistoryResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[31]
+	mi := &file_api_leasepb_lease_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2595,7 +2258,7 @@ func (x *HistoryResponse) String() string {
 func (*HistoryResponse) ProtoMessage() {}
 
 func (x *HistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[31]
+	mi := &file_api_leasepb_lease_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2608,7 +2271,7 @@ func (x *HistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryResponse.ProtoReflect.Descriptor instead.
 func (*HistoryResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{31}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *HistoryResponse) GetEntries() []*HistoryEntry {
@@ -2658,7 +2321,7 @@ type HistoryEntry struct {
 
 func (x *HistoryEntry) Reset() {
 	*x = HistoryEntry{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[32]
+	mi := &file_api_leasepb_lease_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2670,7 +2333,7 @@ func (x *HistoryEntry) String() string {
 func (*HistoryEntry) ProtoMessage() {}
 
 func (x *HistoryEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[32]
+	mi := &file_api_leasepb_lease_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2683,7 +2346,7 @@ func (x *HistoryEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryEntry.ProtoReflect.Descriptor instead.
 func (*HistoryEntry) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{32}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *HistoryEntry) GetIndex() uint64 {
@@ -2763,7 +2426,7 @@ type WaitersRequest struct {
 
 func (x *WaitersRequest) Reset() {
 	*x = WaitersRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[33]
+	mi := &file_api_leasepb_lease_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2775,7 +2438,7 @@ func (x *WaitersRequest) String() string {
 func (*WaitersRequest) ProtoMessage() {}
 
 func (x *WaitersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[33]
+	mi := &file_api_leasepb_lease_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2788,7 +2451,7 @@ func (x *WaitersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitersRequest.ProtoReflect.Descriptor instead.
 func (*WaitersRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{33}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *WaitersRequest) GetKey() string {
@@ -2824,7 +2487,7 @@ type WaitersResponse struct {
 
 func (x *WaitersResponse) Reset() {
 	*x = WaitersResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[34]
+	mi := &file_api_leasepb_lease_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2836,7 +2499,7 @@ func (x *WaitersResponse) String() string {
 func (*WaitersResponse) ProtoMessage() {}
 
 func (x *WaitersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[34]
+	mi := &file_api_leasepb_lease_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2849,7 +2512,7 @@ func (x *WaitersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitersResponse.ProtoReflect.Descriptor instead.
 func (*WaitersResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{34}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *WaitersResponse) GetWaiters() []*Waiter {
@@ -2890,7 +2553,7 @@ type Waiter struct {
 
 func (x *Waiter) Reset() {
 	*x = Waiter{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[35]
+	mi := &file_api_leasepb_lease_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2902,7 +2565,7 @@ func (x *Waiter) String() string {
 func (*Waiter) ProtoMessage() {}
 
 func (x *Waiter) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[35]
+	mi := &file_api_leasepb_lease_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2915,7 +2578,7 @@ func (x *Waiter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Waiter.ProtoReflect.Descriptor instead.
 func (*Waiter) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{35}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Waiter) GetPosition() int32 {
@@ -2972,7 +2635,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[36]
+	mi := &file_api_leasepb_lease_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2984,7 +2647,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[36]
+	mi := &file_api_leasepb_lease_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2997,7 +2660,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{36}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *WatchRequest) GetKey() string {
@@ -3068,7 +2731,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[37]
+	mi := &file_api_leasepb_lease_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3080,7 +2743,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[37]
+	mi := &file_api_leasepb_lease_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3093,7 +2756,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{37}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *WatchResponse) GetReset_() bool {
@@ -3164,7 +2827,7 @@ type WatchEvent struct {
 
 func (x *WatchEvent) Reset() {
 	*x = WatchEvent{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[38]
+	mi := &file_api_leasepb_lease_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3176,7 +2839,7 @@ func (x *WatchEvent) String() string {
 func (*WatchEvent) ProtoMessage() {}
 
 func (x *WatchEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[38]
+	mi := &file_api_leasepb_lease_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3189,7 +2852,7 @@ func (x *WatchEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchEvent.ProtoReflect.Descriptor instead.
 func (*WatchEvent) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{38}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *WatchEvent) GetEvent() string {
@@ -3242,7 +2905,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[39]
+	mi := &file_api_leasepb_lease_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3254,7 +2917,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[39]
+	mi := &file_api_leasepb_lease_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3267,7 +2930,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{39}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{35}
 }
 
 type StatusResponse struct {
@@ -3320,7 +2983,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[40]
+	mi := &file_api_leasepb_lease_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3332,7 +2995,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[40]
+	mi := &file_api_leasepb_lease_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3345,7 +3008,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{40}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *StatusResponse) GetClusterId() string {
@@ -3500,7 +3163,7 @@ type PendingNode struct {
 
 func (x *PendingNode) Reset() {
 	*x = PendingNode{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[41]
+	mi := &file_api_leasepb_lease_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3512,7 +3175,7 @@ func (x *PendingNode) String() string {
 func (*PendingNode) ProtoMessage() {}
 
 func (x *PendingNode) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[41]
+	mi := &file_api_leasepb_lease_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3525,7 +3188,7 @@ func (x *PendingNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingNode.ProtoReflect.Descriptor instead.
 func (*PendingNode) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{41}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *PendingNode) GetId() string {
@@ -3561,7 +3224,7 @@ type ChangeMemberRequest struct {
 
 func (x *ChangeMemberRequest) Reset() {
 	*x = ChangeMemberRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[42]
+	mi := &file_api_leasepb_lease_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3573,7 +3236,7 @@ func (x *ChangeMemberRequest) String() string {
 func (*ChangeMemberRequest) ProtoMessage() {}
 
 func (x *ChangeMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[42]
+	mi := &file_api_leasepb_lease_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3586,7 +3249,7 @@ func (x *ChangeMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMemberRequest.ProtoReflect.Descriptor instead.
 func (*ChangeMemberRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{42}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ChangeMemberRequest) GetAction() string {
@@ -3612,7 +3275,7 @@ type ChangeMemberResponse struct {
 
 func (x *ChangeMemberResponse) Reset() {
 	*x = ChangeMemberResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[43]
+	mi := &file_api_leasepb_lease_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3624,7 +3287,7 @@ func (x *ChangeMemberResponse) String() string {
 func (*ChangeMemberResponse) ProtoMessage() {}
 
 func (x *ChangeMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[43]
+	mi := &file_api_leasepb_lease_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3637,7 +3300,7 @@ func (x *ChangeMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMemberResponse.ProtoReflect.Descriptor instead.
 func (*ChangeMemberResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{43}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ChangeMemberResponse) GetLeader() *Leader {
@@ -3664,7 +3327,7 @@ type InitRequest struct {
 
 func (x *InitRequest) Reset() {
 	*x = InitRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[44]
+	mi := &file_api_leasepb_lease_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3676,7 +3339,7 @@ func (x *InitRequest) String() string {
 func (*InitRequest) ProtoMessage() {}
 
 func (x *InitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[44]
+	mi := &file_api_leasepb_lease_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3689,7 +3352,7 @@ func (x *InitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitRequest.ProtoReflect.Descriptor instead.
 func (*InitRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{44}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *InitRequest) GetEpochFloor() uint64 {
@@ -3732,7 +3395,7 @@ type InitResponse struct {
 
 func (x *InitResponse) Reset() {
 	*x = InitResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[45]
+	mi := &file_api_leasepb_lease_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3744,7 +3407,7 @@ func (x *InitResponse) String() string {
 func (*InitResponse) ProtoMessage() {}
 
 func (x *InitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[45]
+	mi := &file_api_leasepb_lease_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3757,7 +3420,7 @@ func (x *InitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitResponse.ProtoReflect.Descriptor instead.
 func (*InitResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{45}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *InitResponse) GetId() string {
@@ -3782,7 +3445,7 @@ type GetSettingsRequest struct {
 
 func (x *GetSettingsRequest) Reset() {
 	*x = GetSettingsRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[46]
+	mi := &file_api_leasepb_lease_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3794,7 +3457,7 @@ func (x *GetSettingsRequest) String() string {
 func (*GetSettingsRequest) ProtoMessage() {}
 
 func (x *GetSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[46]
+	mi := &file_api_leasepb_lease_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3807,7 +3470,7 @@ func (x *GetSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSettingsRequest.ProtoReflect.Descriptor instead.
 func (*GetSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{46}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{42}
 }
 
 type ChangeSettingsRequest struct {
@@ -3821,7 +3484,7 @@ type ChangeSettingsRequest struct {
 
 func (x *ChangeSettingsRequest) Reset() {
 	*x = ChangeSettingsRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[47]
+	mi := &file_api_leasepb_lease_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3833,7 +3496,7 @@ func (x *ChangeSettingsRequest) String() string {
 func (*ChangeSettingsRequest) ProtoMessage() {}
 
 func (x *ChangeSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[47]
+	mi := &file_api_leasepb_lease_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3846,7 +3509,7 @@ func (x *ChangeSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSettingsRequest.ProtoReflect.Descriptor instead.
 func (*ChangeSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{47}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ChangeSettingsRequest) GetSettings() map[string]uint64 {
@@ -3867,7 +3530,7 @@ type SettingsResponse struct {
 
 func (x *SettingsResponse) Reset() {
 	*x = SettingsResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[48]
+	mi := &file_api_leasepb_lease_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3879,7 +3542,7 @@ func (x *SettingsResponse) String() string {
 func (*SettingsResponse) ProtoMessage() {}
 
 func (x *SettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[48]
+	mi := &file_api_leasepb_lease_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3892,7 +3555,7 @@ func (x *SettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingsResponse.ProtoReflect.Descriptor instead.
 func (*SettingsResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{48}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SettingsResponse) GetSettings() map[string]uint64 {
@@ -3917,7 +3580,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[49]
+	mi := &file_api_leasepb_lease_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3929,7 +3592,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[49]
+	mi := &file_api_leasepb_lease_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3942,7 +3605,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{49}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{45}
 }
 
 type BackupResponse struct {
@@ -3955,7 +3618,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[50]
+	mi := &file_api_leasepb_lease_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3967,7 +3630,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[50]
+	mi := &file_api_leasepb_lease_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3980,7 +3643,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{50}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *BackupResponse) GetData() []byte {
@@ -4000,7 +3663,7 @@ type RestoreRequest struct {
 
 func (x *RestoreRequest) Reset() {
 	*x = RestoreRequest{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[51]
+	mi := &file_api_leasepb_lease_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4012,7 +3675,7 @@ func (x *RestoreRequest) String() string {
 func (*RestoreRequest) ProtoMessage() {}
 
 func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[51]
+	mi := &file_api_leasepb_lease_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4025,7 +3688,7 @@ func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreRequest.ProtoReflect.Descriptor instead.
 func (*RestoreRequest) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{51}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RestoreRequest) GetStep() []byte {
@@ -4053,7 +3716,7 @@ type RestoreResponse struct {
 
 func (x *RestoreResponse) Reset() {
 	*x = RestoreResponse{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[52]
+	mi := &file_api_leasepb_lease_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4065,7 +3728,7 @@ func (x *RestoreResponse) String() string {
 func (*RestoreResponse) ProtoMessage() {}
 
 func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[52]
+	mi := &file_api_leasepb_lease_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4078,7 +3741,7 @@ func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreResponse.ProtoReflect.Descriptor instead.
 func (*RestoreResponse) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{52}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RestoreResponse) GetLastKey() string {
@@ -4151,7 +3814,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_api_leasepb_lease_proto_msgTypes[53]
+	mi := &file_api_leasepb_lease_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4163,7 +3826,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_api_leasepb_lease_proto_msgTypes[53]
+	mi := &file_api_leasepb_lease_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4176,7 +3839,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{53}
+	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Member) GetId() string {
@@ -4253,32 +3916,7 @@ var File_api_leasepb_lease_proto protoreflect.FileDescriptor
 
 const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\n" +
-	"\x17api/leasepb/lease.proto\x12\fleasenode.v1\"5\n" +
-	"\tCallBatch\x12(\n" +
-	"\x05calls\x18\x01 \x03(\v2\x12.leasenode.v1.CallR\x05calls\"\xec\x01\n" +
-	"\x04Call\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\x04R\x02id\x12,\n" +
-	"\x06method\x18\x02 \x01(\x0e2\x14.leasenode.v1.MethodR\x06method\x12\x1e\n" +
-	"\n" +
-	"timeout_ms\x18\x03 \x01(\x03R\n" +
-	"timeout_ms\x12\x18\n" +
-	"\arequest\x18\x04 \x01(\fR\arequest\x12\x16\n" +
-	"\x06cancel\x18\x05 \x01(\bR\x06cancel\x12 \n" +
-	"\vtraceparent\x18\x06 \x01(\fR\vtraceparent\x12\x12\n" +
-	"\x04flow\x18\a \x01(\fR\x04flow\x12\x1e\n" +
-	"\n" +
-	"cluster_id\x182 \x01(\fR\n" +
-	"cluster_id\";\n" +
-	"\n" +
-	"ReplyBatch\x12-\n" +
-	"\areplies\x18\x01 \x03(\v2\x13.leasenode.v1.ReplyR\areplies\"k\n" +
-	"\x05Reply\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1a\n" +
-	"\bresponse\x18\x02 \x01(\fR\bresponse\x12\x16\n" +
-	"\x06status\x18\x03 \x01(\fR\x06status\x12\x1e\n" +
-	"\n" +
-	"cluster_id\x182 \x01(\tR\n" +
-	"cluster_id\"\xf9\x02\n" +
+	"\x17api/leasepb/lease.proto\x12\fleasenode.v1\"\xf9\x02\n" +
 	"\x05Lease\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x14\n" +
@@ -4603,17 +4241,7 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\aversion\x18\b \x01(\tR\aversion\x12\x18\n" +
 	"\aproblem\x18\n" +
 	" \x01(\tR\aproblem\x12(\n" +
-	"\x0funauthenticated\x18\v \x03(\tR\x0funauthenticated*\xb0\x01\n" +
-	"\x06Method\x12\x16\n" +
-	"\x12METHOD_UNSPECIFIED\x10\x00\x12\x12\n" +
-	"\x0eMETHOD_ACQUIRE\x10\x01\x12\x10\n" +
-	"\fMETHOD_RENEW\x10\x02\x12\x12\n" +
-	"\x0eMETHOD_RELEASE\x10\x03\x12\x11\n" +
-	"\rMETHOD_FORGET\x10\x04\x12\x0e\n" +
-	"\n" +
-	"METHOD_GET\x10\x05\x12\x17\n" +
-	"\x13METHOD_OPEN_SESSION\x10\x06\x12\x18\n" +
-	"\x14METHOD_RENEW_SESSION\x10\a2\xd6\b\n" +
+	"\x0funauthenticated\x18\v \x03(\tR\x0funauthenticated2\xd6\b\n" +
 	"\fLeaseService\x12=\n" +
 	"\aAcquire\x12\x1c.leasenode.v1.AcquireRequest\x1a\x14.leasenode.v1.Result\x129\n" +
 	"\x05Renew\x12\x1a.leasenode.v1.RenewRequest\x1a\x14.leasenode.v1.Result\x12J\n" +
@@ -4639,9 +4267,7 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\vGetSettings\x12 .leasenode.v1.GetSettingsRequest\x1a\x1e.leasenode.v1.SettingsResponse\x12U\n" +
 	"\x0eChangeSettings\x12#.leasenode.v1.ChangeSettingsRequest\x1a\x1e.leasenode.v1.SettingsResponse\x12E\n" +
 	"\x06Backup\x12\x1b.leasenode.v1.BackupRequest\x1a\x1c.leasenode.v1.BackupResponse0\x01\x12F\n" +
-	"\aRestore\x12\x1c.leasenode.v1.RestoreRequest\x1a\x1d.leasenode.v1.RestoreResponse2T\n" +
-	"\x11CallStreamService\x12?\n" +
-	"\x06Stream\x12\x17.leasenode.v1.CallBatch\x1a\x18.leasenode.v1.ReplyBatch(\x010\x01B,Z*github.com/leasenode/leasenode/api/leasepbb\x06proto3"
+	"\aRestore\x12\x1c.leasenode.v1.RestoreRequest\x1a\x1d.leasenode.v1.RestoreResponseB,Z*github.com/leasenode/leasenode/api/leasepbb\x06proto3"
 
 var (
 	file_api_leasepb_lease_proto_rawDescOnce sync.Once
@@ -4655,167 +4281,156 @@ func file_api_leasepb_lease_proto_rawDescGZIP() []byte {
 	return file_api_leasepb_lease_proto_rawDescData
 }
 
-var file_api_leasepb_lease_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_api_leasepb_lease_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
+var file_api_leasepb_lease_proto_msgTypes = make([]protoimpl.MessageInfo, 58)
 var file_api_leasepb_lease_proto_goTypes = []any{
-	(Method)(0),                   // 0: leasenode.v1.Method
-	(*CallBatch)(nil),             // 1: leasenode.v1.CallBatch
-	(*Call)(nil),                  // 2: leasenode.v1.Call
-	(*ReplyBatch)(nil),            // 3: leasenode.v1.ReplyBatch
-	(*Reply)(nil),                 // 4: leasenode.v1.Reply
-	(*Lease)(nil),                 // 5: leasenode.v1.Lease
-	(*Record)(nil),                // 6: leasenode.v1.Record
-	(*Result)(nil),                // 7: leasenode.v1.Result
-	(*Leader)(nil),                // 8: leasenode.v1.Leader
-	(*Rejection)(nil),             // 9: leasenode.v1.Rejection
-	(*AcquireRequest)(nil),        // 10: leasenode.v1.AcquireRequest
-	(*RenewRequest)(nil),          // 11: leasenode.v1.RenewRequest
-	(*BatchRenewRequest)(nil),     // 12: leasenode.v1.BatchRenewRequest
-	(*BatchResponse)(nil),         // 13: leasenode.v1.BatchResponse
-	(*BatchResult)(nil),           // 14: leasenode.v1.BatchResult
-	(*Failure)(nil),               // 15: leasenode.v1.Failure
-	(*ErrorResponse)(nil),         // 16: leasenode.v1.ErrorResponse
-	(*ReleaseRequest)(nil),        // 17: leasenode.v1.ReleaseRequest
-	(*BatchReleaseRequest)(nil),   // 18: leasenode.v1.BatchReleaseRequest
-	(*OpenSessionRequest)(nil),    // 19: leasenode.v1.OpenSessionRequest
-	(*RenewSessionRequest)(nil),   // 20: leasenode.v1.RenewSessionRequest
-	(*Session)(nil),               // 21: leasenode.v1.Session
-	(*SessionResponse)(nil),       // 22: leasenode.v1.SessionResponse
-	(*SessionsRequest)(nil),       // 23: leasenode.v1.SessionsRequest
-	(*SessionsResponse)(nil),      // 24: leasenode.v1.SessionsResponse
-	(*ForgetRequest)(nil),         // 25: leasenode.v1.ForgetRequest
-	(*EvictRequest)(nil),          // 26: leasenode.v1.EvictRequest
-	(*RetireRequest)(nil),         // 27: leasenode.v1.RetireRequest
-	(*GetRequest)(nil),            // 28: leasenode.v1.GetRequest
-	(*ListRequest)(nil),           // 29: leasenode.v1.ListRequest
-	(*ListResponse)(nil),          // 30: leasenode.v1.ListResponse
-	(*HistoryRequest)(nil),        // 31: leasenode.v1.HistoryRequest
-	(*HistoryResponse)(nil),       // 32: leasenode.v1.HistoryResponse
-	(*HistoryEntry)(nil),          // 33: leasenode.v1.HistoryEntry
-	(*WaitersRequest)(nil),        // 34: leasenode.v1.WaitersRequest
-	(*WaitersResponse)(nil),       // 35: leasenode.v1.WaitersResponse
-	(*Waiter)(nil),                // 36: leasenode.v1.Waiter
-	(*WatchRequest)(nil),          // 37: leasenode.v1.WatchRequest
-	(*WatchResponse)(nil),         // 38: leasenode.v1.WatchResponse
-	(*WatchEvent)(nil),            // 39: leasenode.v1.WatchEvent
-	(*StatusRequest)(nil),         // 40: leasenode.v1.StatusRequest
-	(*StatusResponse)(nil),        // 41: leasenode.v1.StatusResponse
-	(*PendingNode)(nil),           // 42: leasenode.v1.PendingNode
-	(*ChangeMemberRequest)(nil),   // 43: leasenode.v1.ChangeMemberRequest
-	(*ChangeMemberResponse)(nil),  // 44: leasenode.v1.ChangeMemberResponse
-	(*InitRequest)(nil),           // 45: leasenode.v1.InitRequest
-	(*InitResponse)(nil),          // 46: leasenode.v1.InitResponse
-	(*GetSettingsRequest)(nil),    // 47: leasenode.v1.GetSettingsRequest
-	(*ChangeSettingsRequest)(nil), // 48: leasenode.v1.ChangeSettingsRequest
-	(*SettingsResponse)(nil),      // 49: leasenode.v1.SettingsResponse
-	(*BackupRequest)(nil),         // 50: leasenode.v1.BackupRequest
-	(*BackupResponse)(nil),        // 51: leasenode.v1.BackupResponse
-	(*RestoreRequest)(nil),        // 52: leasenode.v1.RestoreRequest
-	(*RestoreResponse)(nil),       // 53: leasenode.v1.RestoreResponse
-	(*Member)(nil),                // 54: leasenode.v1.Member
-	nil,                           // 55: leasenode.v1.Lease.AttributesEntry
-	nil,                           // 56: leasenode.v1.Record.AttributesEntry
-	nil,                           // 57: leasenode.v1.Result.AttributesEntry
-	nil,                           // 58: leasenode.v1.AcquireRequest.AttributesEntry
-	nil,                           // 59: leasenode.v1.Failure.MetadataEntry
-	nil,                           // 60: leasenode.v1.StatusResponse.DigestsEntry
-	nil,                           // 61: leasenode.v1.ChangeSettingsRequest.SettingsEntry
-	nil,                           // 62: leasenode.v1.SettingsResponse.SettingsEntry
+	(*Lease)(nil),                 // 0: leasenode.v1.Lease
+	(*Record)(nil),                // 1: leasenode.v1.Record
+	(*Result)(nil),                // 2: leasenode.v1.Result
+	(*Leader)(nil),                // 3: leasenode.v1.Leader
+	(*Rejection)(nil),             // 4: leasenode.v1.Rejection
+	(*AcquireRequest)(nil),        // 5: leasenode.v1.AcquireRequest
+	(*RenewRequest)(nil),          // 6: leasenode.v1.RenewRequest
+	(*BatchRenewRequest)(nil),     // 7: leasenode.v1.BatchRenewRequest
+	(*BatchResponse)(nil),         // 8: leasenode.v1.BatchResponse
+	(*BatchResult)(nil),           // 9: leasenode.v1.BatchResult
+	(*Failure)(nil),               // 10: leasenode.v1.Failure
+	(*ErrorResponse)(nil),         // 11: leasenode.v1.ErrorResponse
+	(*ReleaseRequest)(nil),        // 12: leasenode.v1.ReleaseRequest
+	(*BatchReleaseRequest)(nil),   // 13: leasenode.v1.BatchReleaseRequest
+	(*OpenSessionRequest)(nil),    // 14: leasenode.v1.OpenSessionRequest
+	(*RenewSessionRequest)(nil),   // 15: leasenode.v1.RenewSessionRequest
+	(*Session)(nil),               // 16: leasenode.v1.Session
+	(*SessionResponse)(nil),       // 17: leasenode.v1.SessionResponse
+	(*SessionsRequest)(nil),       // 18: leasenode.v1.SessionsRequest
+	(*SessionsResponse)(nil),      // 19: leasenode.v1.SessionsResponse
+	(*ForgetRequest)(nil),         // 20: leasenode.v1.ForgetRequest
+	(*EvictRequest)(nil),          // 21: leasenode.v1.EvictRequest
+	(*RetireRequest)(nil),         // 22: leasenode.v1.RetireRequest
+	(*GetRequest)(nil),            // 23: leasenode.v1.GetRequest
+	(*ListRequest)(nil),           // 24: leasenode.v1.ListRequest
+	(*ListResponse)(nil),          // 25: leasenode.v1.ListResponse
+	(*HistoryRequest)(nil),        // 26: leasenode.v1.HistoryRequest
+	(*HistoryResponse)(nil),       // 27: leasenode.v1.HistoryResponse
+	(*HistoryEntry)(nil),          // 28: leasenode.v1.HistoryEntry
+	(*WaitersRequest)(nil),        // 29: leasenode.v1.WaitersRequest
+	(*WaitersResponse)(nil),       // 30: leasenode.v1.WaitersResponse
+	(*Waiter)(nil),                // 31: leasenode.v1.Waiter
+	(*WatchRequest)(nil),          // 32: leasenode.v1.WatchRequest
+	(*WatchResponse)(nil),         // 33: leasenode.v1.WatchResponse
+	(*WatchEvent)(nil),            // 34: leasenode.v1.WatchEvent
+	(*StatusRequest)(nil),         // 35: leasenode.v1.StatusRequest
+	(*StatusResponse)(nil),        // 36: leasenode.v1.StatusResponse
+	(*PendingNode)(nil),           // 37: leasenode.v1.PendingNode
+	(*ChangeMemberRequest)(nil),   // 38: leasenode.v1.ChangeMemberRequest
+	(*ChangeMemberResponse)(nil),  // 39: leasenode.v1.ChangeMemberResponse
+	(*InitRequest)(nil),           // 40: leasenode.v1.InitRequest
+	(*InitResponse)(nil),          // 41: leasenode.v1.InitResponse
+	(*GetSettingsRequest)(nil),    // 42: leasenode.v1.GetSettingsRequest
+	(*ChangeSettingsRequest)(nil), // 43: leasenode.v1.ChangeSettingsRequest
+	(*SettingsResponse)(nil),      // 44: leasenode.v1.SettingsResponse
+	(*BackupRequest)(nil),         // 45: leasenode.v1.BackupRequest
+	(*BackupResponse)(nil),        // 46: leasenode.v1.BackupResponse
+	(*RestoreRequest)(nil),        // 47: leasenode.v1.RestoreRequest
+	(*RestoreResponse)(nil),       // 48: leasenode.v1.RestoreResponse
+	(*Member)(nil),                // 49: leasenode.v1.Member
+	nil,                           // 50: leasenode.v1.Lease.AttributesEntry
+	nil,                           // 51: leasenode.v1.Record.AttributesEntry
+	nil,                           // 52: leasenode.v1.Result.AttributesEntry
+	nil,                           // 53: leasenode.v1.AcquireRequest.AttributesEntry
+	nil,                           // 54: leasenode.v1.Failure.MetadataEntry
+	nil,                           // 55: leasenode.v1.StatusResponse.DigestsEntry
+	nil,                           // 56: leasenode.v1.ChangeSettingsRequest.SettingsEntry
+	nil,                           // 57: leasenode.v1.SettingsResponse.SettingsEntry
 }
 var file_api_leasepb_lease_proto_depIdxs = []int32{
-	2,  // 0: leasenode.v1.CallBatch.calls:type_name -> leasenode.v1.Call
-	0,  // 1: leasenode.v1.Call.method:type_name -> leasenode.v1.Method
-	4,  // 2: leasenode.v1.ReplyBatch.replies:type_name -> leasenode.v1.Reply
-	55, // 3: leasenode.v1.Lease.attributes:type_name -> leasenode.v1.Lease.AttributesEntry
-	56, // 4: leasenode.v1.Record.attributes:type_name -> leasenode.v1.Record.AttributesEntry
-	57, // 5: leasenode.v1.Result.attributes:type_name -> leasenode.v1.Result.AttributesEntry
-	8,  // 6: leasenode.v1.Result.leader:type_name -> leasenode.v1.Leader
-	5,  // 7: leasenode.v1.Rejection.record:type_name -> leasenode.v1.Lease
-	58, // 8: leasenode.v1.AcquireRequest.attributes:type_name -> leasenode.v1.AcquireRequest.AttributesEntry
-	11, // 9: leasenode.v1.BatchRenewRequest.renewals:type_name -> leasenode.v1.RenewRequest
-	14, // 10: leasenode.v1.BatchResponse.results:type_name -> leasenode.v1.BatchResult
-	8,  // 11: leasenode.v1.BatchResponse.leader:type_name -> leasenode.v1.Leader
-	5,  // 12: leasenode.v1.BatchResult.lease:type_name -> leasenode.v1.Lease
-	15, // 13: leasenode.v1.BatchResult.error:type_name -> leasenode.v1.Failure
-	5,  // 14: leasenode.v1.Failure.record:type_name -> leasenode.v1.Lease
-	59, // 15: leasenode.v1.Failure.metadata:type_name -> leasenode.v1.Failure.MetadataEntry
-	15, // 16: leasenode.v1.ErrorResponse.error:type_name -> leasenode.v1.Failure
-	8,  // 17: leasenode.v1.ErrorResponse.leader:type_name -> leasenode.v1.Leader
-	17, // 18: leasenode.v1.BatchReleaseRequest.releases:type_name -> leasenode.v1.ReleaseRequest
-	17, // 19: leasenode.v1.RenewSessionRequest.releases:type_name -> leasenode.v1.ReleaseRequest
-	8,  // 20: leasenode.v1.SessionResponse.leader:type_name -> leasenode.v1.Leader
-	21, // 21: leasenode.v1.SessionsResponse.sessions:type_name -> leasenode.v1.Session
-	8,  // 22: leasenode.v1.SessionsResponse.leader:type_name -> leasenode.v1.Leader
-	5,  // 23: leasenode.v1.ListResponse.leases:type_name -> leasenode.v1.Lease
-	8,  // 24: leasenode.v1.ListResponse.leader:type_name -> leasenode.v1.Leader
-	33, // 25: leasenode.v1.HistoryResponse.entries:type_name -> leasenode.v1.HistoryEntry
-	8,  // 26: leasenode.v1.HistoryResponse.leader:type_name -> leasenode.v1.Leader
-	36, // 27: leasenode.v1.WaitersResponse.waiters:type_name -> leasenode.v1.Waiter
-	8,  // 28: leasenode.v1.WaitersResponse.leader:type_name -> leasenode.v1.Leader
-	6,  // 29: leasenode.v1.WatchResponse.records:type_name -> leasenode.v1.Record
-	39, // 30: leasenode.v1.WatchResponse.events:type_name -> leasenode.v1.WatchEvent
-	6,  // 31: leasenode.v1.WatchEvent.record:type_name -> leasenode.v1.Record
-	54, // 32: leasenode.v1.StatusResponse.members:type_name -> leasenode.v1.Member
-	60, // 33: leasenode.v1.StatusResponse.digests:type_name -> leasenode.v1.StatusResponse.DigestsEntry
-	42, // 34: leasenode.v1.StatusResponse.pending:type_name -> leasenode.v1.PendingNode
-	8,  // 35: leasenode.v1.ChangeMemberResponse.leader:type_name -> leasenode.v1.Leader
-	61, // 36: leasenode.v1.ChangeSettingsRequest.settings:type_name -> leasenode.v1.ChangeSettingsRequest.SettingsEntry
-	62, // 37: leasenode.v1.SettingsResponse.settings:type_name -> leasenode.v1.SettingsResponse.SettingsEntry
-	8,  // 38: leasenode.v1.SettingsResponse.leader:type_name -> leasenode.v1.Leader
-	8,  // 39: leasenode.v1.RestoreResponse.leader:type_name -> leasenode.v1.Leader
-	10, // 40: leasenode.v1.LeaseService.Acquire:input_type -> leasenode.v1.AcquireRequest
-	11, // 41: leasenode.v1.LeaseService.Renew:input_type -> leasenode.v1.RenewRequest
-	12, // 42: leasenode.v1.LeaseService.BatchRenew:input_type -> leasenode.v1.BatchRenewRequest
-	19, // 43: leasenode.v1.LeaseService.OpenSession:input_type -> leasenode.v1.OpenSessionRequest
-	20, // 44: leasenode.v1.LeaseService.RenewSession:input_type -> leasenode.v1.RenewSessionRequest
-	17, // 45: leasenode.v1.LeaseService.Release:input_type -> leasenode.v1.ReleaseRequest
-	18, // 46: leasenode.v1.LeaseService.BatchRelease:input_type -> leasenode.v1.BatchReleaseRequest
-	25, // 47: leasenode.v1.LeaseService.Forget:input_type -> leasenode.v1.ForgetRequest
-	26, // 48: leasenode.v1.LeaseService.Evict:input_type -> leasenode.v1.EvictRequest
-	27, // 49: leasenode.v1.LeaseService.Retire:input_type -> leasenode.v1.RetireRequest
-	28, // 50: leasenode.v1.LeaseService.Get:input_type -> leasenode.v1.GetRequest
-	29, // 51: leasenode.v1.LeaseService.List:input_type -> leasenode.v1.ListRequest
-	31, // 52: leasenode.v1.LeaseService.History:input_type -> leasenode.v1.HistoryRequest
-	34, // 53: leasenode.v1.LeaseService.Waiters:input_type -> leasenode.v1.WaitersRequest
-	23, // 54: leasenode.v1.LeaseService.Sessions:input_type -> leasenode.v1.SessionsRequest
-	37, // 55: leasenode.v1.LeaseService.Watch:input_type -> leasenode.v1.WatchRequest
-	40, // 56: leasenode.v1.ClusterService.Status:input_type -> leasenode.v1.StatusRequest
-	45, // 57: leasenode.v1.ClusterService.Init:input_type -> leasenode.v1.InitRequest
-	43, // 58: leasenode.v1.ClusterService.ChangeMember:input_type -> leasenode.v1.ChangeMemberRequest
-	47, // 59: leasenode.v1.ClusterService.GetSettings:input_type -> leasenode.v1.GetSettingsRequest
-	48, // 60: leasenode.v1.ClusterService.ChangeSettings:input_type -> leasenode.v1.ChangeSettingsRequest
-	50, // 61: leasenode.v1.ClusterService.Backup:input_type -> leasenode.v1.BackupRequest
-	52, // 62: leasenode.v1.ClusterService.Restore:input_type -> leasenode.v1.RestoreRequest
-	1,  // 63: leasenode.v1.CallStreamService.Stream:input_type -> leasenode.v1.CallBatch
-	7,  // 64: leasenode.v1.LeaseService.Acquire:output_type -> leasenode.v1.Result
-	7,  // 65: leasenode.v1.LeaseService.Renew:output_type -> leasenode.v1.Result
-	13, // 66: leasenode.v1.LeaseService.BatchRenew:output_type -> leasenode.v1.BatchResponse
-	22, // 67: leasenode.v1.LeaseService.OpenSession:output_type -> leasenode.v1.SessionResponse
-	22, // 68: leasenode.v1.LeaseService.RenewSession:output_type -> leasenode.v1.SessionResponse
-	7,  // 69: leasenode.v1.LeaseService.Release:output_type -> leasenode.v1.Result
-	13, // 70: leasenode.v1.LeaseService.BatchRelease:output_type -> leasenode.v1.BatchResponse
-	7,  // 71: leasenode.v1.LeaseService.Forget:output_type -> leasenode.v1.Result
-	7,  // 72: leasenode.v1.LeaseService.Evict:output_type -> leasenode.v1.Result
-	13, // 73: leasenode.v1.LeaseService.Retire:output_type -> leasenode.v1.BatchResponse
-	7,  // 74: leasenode.v1.LeaseService.Get:output_type -> leasenode.v1.Result
-	30, // 75: leasenode.v1.LeaseService.List:output_type -> leasenode.v1.ListResponse
-	32, // 76: leasenode.v1.LeaseService.History:output_type -> leasenode.v1.HistoryResponse
-	35, // 77: leasenode.v1.LeaseService.Waiters:output_type -> leasenode.v1.WaitersResponse
-	24, // 78: leasenode.v1.LeaseService.Sessions:output_type -> leasenode.v1.SessionsResponse
-	38, // 79: leasenode.v1.LeaseService.Watch:output_type -> leasenode.v1.WatchResponse
-	41, // 80: leasenode.v1.ClusterService.Status:output_type -> leasenode.v1.StatusResponse
-	46, // 81: leasenode.v1.ClusterService.Init:output_type -> leasenode.v1.InitResponse
-	44, // 82: leasenode.v1.ClusterService.ChangeMember:output_type -> leasenode.v1.ChangeMemberResponse
-	49, // 83: leasenode.v1.ClusterService.GetSettings:output_type -> leasenode.v1.SettingsResponse
-	49, // 84: leasenode.v1.ClusterService.ChangeSettings:output_type -> leasenode.v1.SettingsResponse
-	51, // 85: leasenode.v1.ClusterService.Backup:output_type -> leasenode.v1.BackupResponse
-	53, // 86: leasenode.v1.ClusterService.Restore:output_type -> leasenode.v1.RestoreResponse
-	3,  // 87: leasenode.v1.CallStreamService.Stream:output_type -> leasenode.v1.ReplyBatch
-	64, // [64:88] is the sub-list for method output_type
-	40, // [40:64] is the sub-list for method input_type
-	40, // [40:40] is the sub-list for extension type_name
-	40, // [40:40] is the sub-list for extension extendee
-	0,  // [0:40] is the sub-list for field type_name
+	50, // 0: leasenode.v1.Lease.attributes:type_name -> leasenode.v1.Lease.AttributesEntry
+	51, // 1: leasenode.v1.Record.attributes:type_name -> leasenode.v1.Record.AttributesEntry
+	52, // 2: leasenode.v1.Result.attributes:type_name -> leasenode.v1.Result.AttributesEntry
+	3,  // 3: leasenode.v1.Result.leader:type_name -> leasenode.v1.Leader
+	0,  // 4: leasenode.v1.Rejection.record:type_name -> leasenode.v1.Lease
+	53, // 5: leasenode.v1.AcquireRequest.attributes:type_name -> leasenode.v1.AcquireRequest.AttributesEntry
+	6,  // 6: leasenode.v1.BatchRenewRequest.renewals:type_name -> leasenode.v1.RenewRequest
+	9,  // 7: leasenode.v1.BatchResponse.results:type_name -> leasenode.v1.BatchResult
+	3,  // 8: leasenode.v1.BatchResponse.leader:type_name -> leasenode.v1.Leader
+	0,  // 9: leasenode.v1.BatchResult.lease:type_name -> leasenode.v1.Lease
+	10, // 10: leasenode.v1.BatchResult.error:type_name -> leasenode.v1.Failure
+	0,  // 11: leasenode.v1.Failure.record:type_name -> leasenode.v1.Lease
+	54, // 12: leasenode.v1.Failure.metadata:type_name -> leasenode.v1.Failure.MetadataEntry
+	10, // 13: leasenode.v1.ErrorResponse.error:type_name -> leasenode.v1.Failure
+	3,  // 14: leasenode.v1.ErrorResponse.leader:type_name -> leasenode.v1.Leader
+	12, // 15: leasenode.v1.BatchReleaseRequest.releases:type_name -> leasenode.v1.ReleaseRequest
+	12, // 16: leasenode.v1.RenewSessionRequest.releases:type_name -> leasenode.v1.ReleaseRequest
+	3,  // 17: leasenode.v1.SessionResponse.leader:type_name -> leasenode.v1.Leader
+	16, // 18: leasenode.v1.SessionsResponse.sessions:type_name -> leasenode.v1.Session
+	3,  // 19: leasenode.v1.SessionsResponse.leader:type_name -> leasenode.v1.Leader
+	0,  // 20: leasenode.v1.ListResponse.leases:type_name -> leasenode.v1.Lease
+	3,  // 21: leasenode.v1.ListResponse.leader:type_name -> leasenode.v1.Leader
+	28, // 22: leasenode.v1.HistoryResponse.entries:type_name -> leasenode.v1.HistoryEntry
+	3,  // 23: leasenode.v1.HistoryResponse.leader:type_name -> leasenode.v1.Leader
+	31, // 24: leasenode.v1.WaitersResponse.waiters:type_name -> leasenode.v1.Waiter
+	3,  // 25: leasenode.v1.WaitersResponse.leader:type_name -> leasenode.v1.Leader
+	1,  // 26: leasenode.v1.WatchResponse.records:type_name -> leasenode.v1.Record
+	34, // 27: leasenode.v1.WatchResponse.events:type_name -> leasenode.v1.WatchEvent
+	1,  // 28: leasenode.v1.WatchEvent.record:type_name -> leasenode.v1.Record
+	49, // 29: leasenode.v1.StatusResponse.members:type_name -> leasenode.v1.Member
+	55, // 30: leasenode.v1.StatusResponse.digests:type_name -> leasenode.v1.StatusResponse.DigestsEntry
+	37, // 31: leasenode.v1.StatusResponse.pending:type_name -> leasenode.v1.PendingNode
+	3,  // 32: leasenode.v1.ChangeMemberResponse.leader:type_name -> leasenode.v1.Leader
+	56, // 33: leasenode.v1.ChangeSettingsRequest.settings:type_name -> leasenode.v1.ChangeSettingsRequest.SettingsEntry
+	57, // 34: leasenode.v1.SettingsResponse.settings:type_name -> leasenode.v1.SettingsResponse.SettingsEntry
+	3,  // 35: leasenode.v1.SettingsResponse.leader:type_name -> leasenode.v1.Leader
+	3,  // 36: leasenode.v1.RestoreResponse.leader:type_name -> leasenode.v1.Leader
+	5,  // 37: leasenode.v1.LeaseService.Acquire:input_type -> leasenode.v1.AcquireRequest
+	6,  // 38: leasenode.v1.LeaseService.Renew:input_type -> leasenode.v1.RenewRequest
+	7,  // 39: leasenode.v1.LeaseService.BatchRenew:input_type -> leasenode.v1.BatchRenewRequest
+	14, // 40: leasenode.v1.LeaseService.OpenSession:input_type -> leasenode.v1.OpenSessionRequest
+	15, // 41: leasenode.v1.LeaseService.RenewSession:input_type -> leasenode.v1.RenewSessionRequest
+	12, // 42: leasenode.v1.LeaseService.Release:input_type -> leasenode.v1.ReleaseRequest
+	13, // 43: leasenode.v1.LeaseService.BatchRelease:input_type -> leasenode.v1.BatchReleaseRequest
+	20, // 44: leasenode.v1.LeaseService.Forget:input_type -> leasenode.v1.ForgetRequest
+	21, // 45: leasenode.v1.LeaseService.Evict:input_type -> leasenode.v1.EvictRequest
+	22, // 46: leasenode.v1.LeaseService.Retire:input_type -> leasenode.v1.RetireRequest
+	23, // 47: leasenode.v1.LeaseService.Get:input_type -> leasenode.v1.GetRequest
+	24, // 48: leasenode.v1.LeaseService.List:input_type -> leasenode.v1.ListRequest
+	26, // 49: leasenode.v1.LeaseService.History:input_type -> leasenode.v1.HistoryRequest
+	29, // 50: leasenode.v1.LeaseService.Waiters:input_type -> leasenode.v1.WaitersRequest
+	18, // 51: leasenode.v1.LeaseService.Sessions:input_type -> leasenode.v1.SessionsRequest
+	32, // 52: leasenode.v1.LeaseService.Watch:input_type -> leasenode.v1.WatchRequest
+	35, // 53: leasenode.v1.ClusterService.Status:input_type -> leasenode.v1.StatusRequest
+	40, // 54: leasenode.v1.ClusterService.Init:input_type -> leasenode.v1.InitRequest
+	38, // 55: leasenode.v1.ClusterService.ChangeMember:input_type -> leasenode.v1.ChangeMemberRequest
+	42, // 56: leasenode.v1.ClusterService.GetSettings:input_type -> leasenode.v1.GetSettingsRequest
+	43, // 57: leasenode.v1.ClusterService.ChangeSettings:input_type -> leasenode.v1.ChangeSettingsRequest
+	45, // 58: leasenode.v1.ClusterService.Backup:input_type -> leasenode.v1.BackupRequest
+	47, // 59: leasenode.v1.ClusterService.Restore:input_type -> leasenode.v1.RestoreRequest
+	2,  // 60: leasenode.v1.LeaseService.Acquire:output_type -> leasenode.v1.Result
+	2,  // 61: leasenode.v1.LeaseService.Renew:output_type -> leasenode.v1.Result
+	8,  // 62: leasenode.v1.LeaseService.BatchRenew:output_type -> leasenode.v1.BatchResponse
+	17, // 63: leasenode.v1.LeaseService.OpenSession:output_type -> leasenode.v1.SessionResponse
+	17, // 64: leasenode.v1.LeaseService.RenewSession:output_type -> leasenode.v1.SessionResponse
+	2,  // 65: leasenode.v1.LeaseService.Release:output_type -> leasenode.v1.Result
+	8,  // 66: leasenode.v1.LeaseService.BatchRelease:output_type -> leasenode.v1.BatchResponse
+	2,  // 67: leasenode.v1.LeaseService.Forget:output_type -> leasenode.v1.Result
+	2,  // 68: leasenode.v1.LeaseService.Evict:output_type -> leasenode.v1.Result
+	8,  // 69: leasenode.v1.LeaseService.Retire:output_type -> leasenode.v1.BatchResponse
+	2,  // 70: leasenode.v1.LeaseService.Get:output_type -> leasenode.v1.Result
+	25, // 71: leasenode.v1.LeaseService.List:output_type -> leasenode.v1.ListResponse
+	27, // 72: leasenode.v1.LeaseService.History:output_type -> leasenode.v1.HistoryResponse
+	30, // 73: leasenode.v1.LeaseService.Waiters:output_type -> leasenode.v1.WaitersResponse
+	19, // 74: leasenode.v1.LeaseService.Sessions:output_type -> leasenode.v1.SessionsResponse
+	33, // 75: leasenode.v1.LeaseService.Watch:output_type -> leasenode.v1.WatchResponse
+	36, // 76: leasenode.v1.ClusterService.Status:output_type -> leasenode.v1.StatusResponse
+	41, // 77: leasenode.v1.ClusterService.Init:output_type -> leasenode.v1.InitResponse
+	39, // 78: leasenode.v1.ClusterService.ChangeMember:output_type -> leasenode.v1.ChangeMemberResponse
+	44, // 79: leasenode.v1.ClusterService.GetSettings:output_type -> leasenode.v1.SettingsResponse
+	44, // 80: leasenode.v1.ClusterService.ChangeSettings:output_type -> leasenode.v1.SettingsResponse
+	46, // 81: leasenode.v1.ClusterService.Backup:output_type -> leasenode.v1.BackupResponse
+	48, // 82: leasenode.v1.ClusterService.Restore:output_type -> leasenode.v1.RestoreResponse
+	60, // [60:83] is the sub-list for method output_type
+	37, // [37:60] is the sub-list for method input_type
+	37, // [37:37] is the sub-list for extension type_name
+	37, // [37:37] is the sub-list for extension extendee
+	0,  // [0:37] is the sub-list for field type_name
 }
 
 func init() { file_api_leasepb_lease_proto_init() }
@@ -4823,8 +4438,8 @@ func file_api_leasepb_lease_proto_init() {
 	if File_api_leasepb_lease_proto != nil {
 		return
 	}
-	file_api_leasepb_lease_proto_msgTypes[7].OneofWrappers = []any{}
-	file_api_leasepb_lease_proto_msgTypes[13].OneofWrappers = []any{
+	file_api_leasepb_lease_proto_msgTypes[3].OneofWrappers = []any{}
+	file_api_leasepb_lease_proto_msgTypes[9].OneofWrappers = []any{
 		(*BatchResult_Lease)(nil),
 		(*BatchResult_Error)(nil),
 	}
@@ -4833,14 +4448,13 @@ func file_api_leasepb_lease_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_api_leasepb_lease_proto_rawDesc), len(file_api_leasepb_lease_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   62,
+			NumEnums:      0,
+			NumMessages:   58,
 			NumExtensions: 0,
-			NumServices:   3,
+			NumServices:   2,
 		},
 		GoTypes:           file_api_leasepb_lease_proto_goTypes,
 		DependencyIndexes: file_api_leasepb_lease_proto_depIdxs,
-		EnumInfos:         file_api_leasepb_lease_proto_enumTypes,
 		MessageInfos:      file_api_leasepb_lease_proto_msgTypes,
 	}.Build()
 	File_api_leasepb_lease_proto = out.File

@@ -236,14 +236,14 @@ func (a *app) forget(ctx context.Context, key string, mine ownership) error {
 
 // mutation bundles a request of type R with the functions that send it and print its result. send is a method
 // expression, such as clusterClient.Renew.
-type mutation[R interface{ Mutation() protocol.Mutation }] struct {
+type mutation[R protocol.Request] struct {
 	req   R
 	send  func(clusterClient, context.Context, R) (lease.Result, error)
 	print func(io.Writer, lease.Result)
 }
 
 // mutate sends m and prints its result.
-func mutate[R interface{ Mutation() protocol.Mutation }](ctx context.Context, a *app, m mutation[R]) error {
+func mutate[R protocol.Request](ctx context.Context, a *app, m mutation[R]) error {
 	if err := protocol.MutationOf(m.req).Validate(); err != nil {
 		return err
 	}

@@ -5,5 +5,5 @@
 //   - [Faulty] injects outages, delays, errors and lost responses.
 //   - [Override] replaces individual methods.
 //
-// The package imports only package lease and the standard library, and not package testing.
+// The package links no third-party code, and not package testing.
 package leasetest

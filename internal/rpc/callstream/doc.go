@@ -1,5 +1,5 @@
 // Package callstream multiplexes concurrent calls on one gRPC stream (CallStreamService in
-// leasepb/lease.proto). On a busy leader, the headers, buffers and wake-ups of unary calls cost
+// streampb/stream.proto). On a busy leader, the headers, buffers and wake-ups of unary calls cost
 // more than consensus, disk and state machine together. A call on a stream costs little more than
 // its bytes.
 //

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/rpc/streampb"
 )
 
 // Clients and nodes of different versions must understand each other. So goldenFile keeps the encoded bytes of sample
@@ -154,9 +155,12 @@ func TestGoldenMessagesCoverAllFields(t *testing.T) {
 	for _, g := range goldens() {
 		collect(g.written.ProtoReflect(), set)
 	}
-	messages := leasepb.File_api_leasepb_lease_proto.Messages()
-	for i := range messages.Len() {
-		wantFields(t, messages.Get(i), set)
+	for _, messages := range []protoreflect.MessageDescriptors{
+		leasepb.File_api_leasepb_lease_proto.Messages(), streampb.File_internal_rpc_streampb_stream_proto.Messages(),
+	} {
+		for i := range messages.Len() {
+			wantFields(t, messages.Get(i), set)
+		}
 	}
 }
 

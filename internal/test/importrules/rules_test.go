@@ -22,6 +22,7 @@ func public() []string {
 func layers() []string {
 	return []string{
 		"lease",
+		"internal/protocol",
 		"lease/...",
 		"api/leasepb",
 		"internal/base/...",
@@ -82,7 +83,7 @@ func bans() []ban {
 	})
 	return []ban{
 		{
-			packages:  list{"lease", "lease/tenant", "internal/state/query"},
+			packages:  list{"lease", "lease/tenant", "internal/protocol", "internal/state/query"},
 			forbidden: list{thirdParty, "lease/leasetest"},
 			reason:    "the domain uses only the standard library",
 		},

@@ -16,11 +16,13 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
+	"github.com/leasenode/leasenode/internal/rpc/streampb"
 	"github.com/leasenode/leasenode/node"
 )
 
@@ -38,12 +40,19 @@ func TestAuthorizationCoversEveryMethod(t *testing.T) {
 	unauthorized := c.emptyCaller(c.authority.files("scraper"))
 	// These need no permission, or authorize each item separately.
 	open := []string{"Status", "GetSettings", "BatchRenew", "BatchRelease", "Stream"}
-	services := leasepb.File_api_leasepb_lease_proto.Services()
-	for i := range services.Len() {
-		methods := services.Get(i).Methods()
+	var services []protoreflect.ServiceDescriptor
+	for _, file := range []protoreflect.FileDescriptor{
+		leasepb.File_api_leasepb_lease_proto, streampb.File_internal_rpc_streampb_stream_proto,
+	} {
+		for i := range file.Services().Len() {
+			services = append(services, file.Services().Get(i))
+		}
+	}
+	for _, service := range services {
+		methods := service.Methods()
 		for j := range methods.Len() {
 			name := string(methods.Get(j).Name())
-			method := fmt.Sprintf("/%s/%s", services.Get(i).FullName(), name)
+			method := fmt.Sprintf("/%s/%s", service.FullName(), name)
 			if err := unknown(method); status.Code(err) != codes.Unauthenticated {
 				t.Errorf("%s without an identity = %v, want Unauthenticated", name, err)
 			}

@@ -1,4 +1,4 @@
-package lease_test
+package protocol_test
 
 import (
 	"errors"
@@ -10,50 +10,52 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
 // limitCase is a value on one side of a limit. If field is set, the value is invalid, and the error
 // must name field and contain limit.
 type limitCase struct {
-	mutation lease.Mutation
+	mutation protocol.Mutation
 	field    string
 	limit    string
 }
 
-func accepted(m lease.Mutation) limitCase { return limitCase{mutation: m} }
+func accepted(m protocol.Mutation) limitCase { return limitCase{mutation: m} }
 
-func rejected(m lease.Mutation, field, limit string) limitCase {
+func rejected(m protocol.Mutation, field, limit string) limitCase {
 	return limitCase{mutation: m, field: field, limit: limit}
 }
 
 // acquire returns a valid mutation. The helpers below vary it: key("") is that acquire with an empty key.
-func acquire() lease.Mutation {
-	return lease.Mutation{Op: lease.OpAcquire, Key: "k", Owner: "o", TTL: time.Second}
+func acquire() protocol.Mutation {
+	return protocol.Mutation{Op: lease.OpAcquire, Key: "k", Owner: "o", TTL: time.Second}
 }
 
-func with(change func(*lease.Mutation)) lease.Mutation {
+func with(change func(*protocol.Mutation)) protocol.Mutation {
 	m := acquire()
 	change(&m)
 	return m
 }
 
-func key(k string) lease.Mutation    { return with(func(m *lease.Mutation) { m.Key = k }) }
-func owner(o string) lease.Mutation  { return with(func(m *lease.Mutation) { m.Owner = o }) }
-func reqID(id string) lease.Mutation { return with(func(m *lease.Mutation) { m.RequestID = id }) }
-func ttl(d time.Duration) lease.Mutation {
-	return with(func(m *lease.Mutation) { m.TTL = d })
+func key(k string) protocol.Mutation    { return with(func(m *protocol.Mutation) { m.Key = k }) }
+func owner(o string) protocol.Mutation  { return with(func(m *protocol.Mutation) { m.Owner = o }) }
+func reqID(id string) protocol.Mutation { return with(func(m *protocol.Mutation) { m.RequestID = id }) }
+
+func ttl(d time.Duration) protocol.Mutation {
+	return with(func(m *protocol.Mutation) { m.TTL = d })
 }
 
-func attributes(a map[string]string) lease.Mutation {
-	return with(func(m *lease.Mutation) { m.Attributes = a })
+func attributes(a map[string]string) protocol.Mutation {
+	return with(func(m *protocol.Mutation) { m.Attributes = a })
 }
 
-func epoch(op lease.Op, n uint64) lease.Mutation {
-	return with(func(m *lease.Mutation) { m.Op, m.Epoch = op, n })
+func epoch(op lease.Op, n uint64) protocol.Mutation {
+	return with(func(m *protocol.Mutation) { m.Op, m.Epoch = op, n })
 }
 
-func opTTL(op lease.Op, d time.Duration) lease.Mutation {
+func opTTL(op lease.Op, d time.Duration) protocol.Mutation {
 	m := epoch(op, 1)
 	m.TTL = d
 	return m
@@ -112,7 +114,7 @@ func wantInvalid(t *testing.T, err error, field, limit string) {
 	}
 }
 
-func textCases(field string, limit int, set func(string) lease.Mutation) map[string]limitCase {
+func textCases(field string, limit int, set func(string) protocol.Mutation) map[string]limitCase {
 	return map[string]limitCase{
 		"one byte":             accepted(set("x")),
 		"longest":              accepted(set(strings.Repeat("x", limit))),
@@ -201,7 +203,7 @@ func epochCases() map[string]limitCase {
 }
 
 func TestMutationValidateNamesTheFirstField(t *testing.T) {
-	m := lease.Mutation{Op: lease.OpAcquire}
+	m := protocol.Mutation{Op: lease.OpAcquire}
 	wantInvalid(t, m.Validate(), "key", "1 to 512 bytes")
 	m.Key = "k"
 	wantInvalid(t, m.Validate(), "owner", "1 to 256 bytes")
@@ -211,7 +213,7 @@ func TestMutationValidateNamesTheFirstField(t *testing.T) {
 
 // The error for a huge value must stay readable.
 func TestInvalidErrorIsShort(t *testing.T) {
-	for name, m := range map[string]lease.Mutation{
+	for name, m := range map[string]protocol.Mutation{
 		"value": attributes(map[string]string{"a": strings.Repeat("\x00", 1<<20)}),
 		"key":   key(strings.Repeat("\x01", 512)),
 	} {
@@ -225,26 +227,26 @@ func TestInvalidErrorIsShort(t *testing.T) {
 }
 
 func TestValidateKeyAndPrefix(t *testing.T) {
-	assert.NoError(t, lease.ValidateKey(strings.Repeat("k", 512)))
-	wantInvalid(t, lease.ValidateKey(strings.Repeat("k", 513)), "key", "512")
-	wantInvalid(t, lease.ValidateKey(""), "key", "1 to 512")
+	assert.NoError(t, protocol.ValidateKey(strings.Repeat("k", 512)))
+	wantInvalid(t, protocol.ValidateKey(strings.Repeat("k", 513)), "key", "512")
+	wantInvalid(t, protocol.ValidateKey(""), "key", "1 to 512")
 	for _, good := range []string{"", "a", "é", strings.Repeat("k", 512)} {
-		if err := lease.ValidatePrefix(good); err != nil {
+		if err := protocol.ValidatePrefix(good); err != nil {
 			t.Errorf("ValidatePrefix(%.10q) = %v, want nil", good, err)
 		}
 	}
-	wantInvalid(t, lease.ValidatePrefix(strings.Repeat("k", 513)), "prefix", "512")
-	wantInvalid(t, lease.ValidatePrefix("\xc3"), "prefix", "UTF-8")
+	wantInvalid(t, protocol.ValidatePrefix(strings.Repeat("k", 513)), "prefix", "512")
+	wantInvalid(t, protocol.ValidatePrefix("\xc3"), "prefix", "UTF-8")
 }
 
 func TestPageSize(t *testing.T) {
 	for n, want := range map[int]int{0: 100, 1: 1, 100: 100, 1000: 1000} {
-		if got, err := lease.PageSize(n); err != nil || got != want {
+		if got, err := protocol.PageSize(n); err != nil || got != want {
 			t.Errorf("PageSize(%d) = %d, %v, want %d", n, got, err, want)
 		}
 	}
 	for _, n := range []int{-1, 1001, math.MinInt, math.MaxInt} {
-		_, err := lease.PageSize(n)
+		_, err := protocol.PageSize(n)
 		wantInvalid(t, err, "page_size", "1 to 1000")
 	}
 }
@@ -255,13 +257,13 @@ func TestTTLFromMillis(t *testing.T) {
 		12345:      12345 * time.Millisecond,
 		86_400_000: 24 * time.Hour,
 	} {
-		if got, err := lease.TTLFromMillis(ms); err != nil || got != want {
+		if got, err := protocol.TTLFromMillis(ms); err != nil || got != want {
 			t.Errorf("TTLFromMillis(%d) = %v, %v, want %v", ms, got, err, want)
 		}
 	}
 	// The last value is 2^64 ns plus one second, which would overflow into the valid range.
 	for _, ms := range []int64{-1, 0, 1, 99, 86_400_001, math.MaxInt64, math.MinInt64, 18446744074710} {
-		_, err := lease.TTLFromMillis(ms)
+		_, err := protocol.TTLFromMillis(ms)
 		wantInvalid(t, err, "ttl", "100ms")
 	}
 }
@@ -279,6 +281,15 @@ func TestMutationValidateNamesTheFirstInvalidAttribute(t *testing.T) {
 	for range 100 {
 		if got := attributes(bad).Validate(); got.Error() != want.Error() {
 			t.Fatalf("Validate() = %v, want %v", got, want)
+		}
+	}
+}
+
+// A key or owner must not inject control sequences into a terminal.
+func TestInvalidErrorQuotesUserInput(t *testing.T) {
+	for _, m := range []protocol.Mutation{key("k\n\x1b[2J"), owner("o\n\x1b[2J")} {
+		if err := m.Validate(); strings.ContainsAny(err.Error(), "\n\x1b") {
+			t.Errorf("%q has a control character", err)
 		}
 	}
 }
