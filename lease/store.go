@@ -18,6 +18,9 @@ import (
 //     ended after it was sent. Reads never return it.
 //
 // Error messages name the operation and key, so callers need not wrap them.
+//
+// Any release may add methods. To keep compiling, an implementation outside this module must embed a Store, such as
+// the client that it wraps or a leasetest.Memory.
 type Store interface {
 	// Acquire grants a free key at the next epoch, for TTL on the cluster clock. It returns a
 	// [*HeldError] if the key has an unexpired lease, even the caller's own.

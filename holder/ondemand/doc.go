@@ -3,6 +3,8 @@
 // [Config] and [Replica.Resolve], or with the program in examples/counter.
 // To route HTTP requests, use "leasenode proxy", which is built on it.
 //
+// The API of this package is unstable and may change in any release.
+//
 // # Terms
 //
 //   - A peer is another replica of the same service.

@@ -43,7 +43,7 @@ func main() {
 func isPublic(p *packages.Package) bool {
 	unstable := []string{
 		module + "/api", module + "/fsm", module + "/raftnet", module + "/node", module + "/proxy",
-		module + "/admin/backup", module + "/admin/inspect",
+		module + "/admin/backup", module + "/admin/inspect", module + "/holder/ondemand",
 	}
 	isLibrary := p.Name != "main" && len(p.GoFiles) > 0
 	isInternal := strings.Contains(p.PkgPath+"/", "/internal/")
@@ -86,9 +86,14 @@ func check(baseline string, current []*types.Package) error {
 
 	var errs []error
 	for _, change := range report.Changes {
-		if !change.Compatible {
+		if !change.Compatible && !extendsStore(change) {
 			errs = append(errs, fmt.Errorf("incompatible change: %s", change.Message))
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// extendsStore reports whether change adds a method to lease.Store, whose documentation allows that.
+func extendsStore(change apidiff.Change) bool {
+	return strings.HasPrefix(change.Message, "./lease.Store.") && strings.HasSuffix(change.Message, ": added")
 }

@@ -13,7 +13,7 @@ import (
 func loadWith(t *testing.T, changes map[string]string) []*types.Package {
 	t.Helper()
 	sources := map[string]string{}
-	for _, dir := range []string{"lease", "api", "api/leasepb", "internal/x"} {
+	for _, dir := range []string{"lease", "api", "api/leasepb", "internal/x", "holder/ondemand"} {
 		sources[dir] = "package p; func F() {}"
 	}
 	maps.Copy(sources, changes)
@@ -44,6 +44,7 @@ func TestCheck(t *testing.T) {
 		{"added function", "lease", "package p; func F() {}; func G() {}", false},
 		{"added package", "holder", "package p", false},
 		{"unstable package", "api", "package p", false},
+		{"ondemand", "holder/ondemand", "package p", false},
 		{"internal package", "internal/x", "package p", false},
 		{"changed signature", "lease", "package p; func F(int) {}", true},
 		{"removed function", "api/leasepb", "package p", true},
@@ -55,5 +56,24 @@ func TestCheck(t *testing.T) {
 				t.Errorf("got %v, want breaking = %t", err, c.breaking)
 			}
 		})
+	}
+}
+
+func TestCheckLetsOnlyStoreGainMethods(t *testing.T) {
+	withMethods := func(store, clock string) []*types.Package {
+		source := "package p; type Store interface{" + store + "}; type Clock interface{" + clock + "}"
+		return loadWith(t, map[string]string{"lease": source})
+	}
+	baseline := filepath.Join(t.TempDir(), "go.zip")
+	if err := writeBaseline(baseline, withMethods("A()", "C()")); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		store, clock string
+		breaking     bool
+	}{{"A(); B()", "C()", false}, {"B()", "C()", true}, {"A()", "C(); D()", true}} {
+		if err := check(baseline, withMethods(c.store, c.clock)); (err != nil) != c.breaking {
+			t.Errorf("%+v: got %v", c, err)
+		}
 	}
 }

@@ -11,9 +11,10 @@ import (
 func public() []string {
 	return []string{
 		"lease", "lease/leasetest", "lease/tenant", "api/leasepb", "testcluster", "jepsen-like/reporter",
-		"holder", "holder/client", "holder/holdermetrics", "holder/ondemand",
+		"holder", "holder/client", "holder/holdermetrics",
 		"holder/guard", "holder/guard/httpguard", "holder/guard/sqlguard",
-		"api", "fsm", "raftnet", "node", "proxy", "admin/backup", "admin/inspect", // documented as unstable
+		// These are documented as unstable.
+		"holder/ondemand", "api", "fsm", "raftnet", "node", "proxy", "admin/backup", "admin/inspect",
 	}
 }
 
