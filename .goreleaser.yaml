@@ -9,7 +9,7 @@ snapshot:
 builds:
   - id: leasenode
     main: ./cmd/leasenode
-    targets: [linux_amd64, linux_arm64, darwin_arm64, windows_amd64]
+    targets: [linux_amd64, linux_arm64, darwin_arm64]
     env: [CGO_ENABLED=0]
     flags: [-trimpath, -buildvcs=false]
     ldflags: -s -w -X main.commit={{ .FullCommit }} -X main.commitDate={{ .CommitDate }}
@@ -17,7 +17,7 @@ builds:
   - id: leasenode-chaos
     main: ./jepsen-like
     binary: leasenode-chaos
-    targets: [linux_amd64, linux_arm64, darwin_arm64, windows_amd64]
+    targets: [linux_amd64, linux_arm64, darwin_arm64]
     env: [CGO_ENABLED=0]
     flags: [-trimpath, -buildvcs=false]
     ldflags: -s -w
@@ -25,8 +25,6 @@ builds:
 
 archives:
   - wrap_in_directory: true
-    format_overrides:
-      - {goos: windows, formats: [zip]}
     builds_info: &info {owner: root, group: root, mtime: "{{ .CommitDate }}"}
     files:
       - {src: bin/release/doc/*, strip_parent: true, info: *info}

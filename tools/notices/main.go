@@ -1,5 +1,5 @@
-// Command notices prints the licenses and notices of everything that Go commands link on Linux,
-// macOS or Windows. It fails if it does not recognize a module's license.
+// Command notices prints the licenses and notices of everything that Go commands link on Linux or
+// macOS. It fails if it does not recognize a module's license.
 //
 //	notices DIRECTORY...
 package main
@@ -62,7 +62,7 @@ func linkedModules(commandDir string) ([]string, error) {
 	const format = "{{if .Standard}}std\t{{.Root}}" +
 		"{{else if not .Module.Main}}{{with .Module}}{{.Path}}@{{.Version}}\t{{.Dir}}{{end}}{{end}}"
 	var modules []string
-	for _, goos := range []string{"linux", "darwin", "windows"} {
+	for _, goos := range []string{"linux", "darwin"} {
 		cmd := exec.Command("go", "list", "-C", commandDir, "-deps", "-f", format)
 		cmd.Env = append(os.Environ(), "GOOS="+goos, "CGO_ENABLED=0")
 		cmd.Stderr = os.Stderr
