@@ -30,7 +30,8 @@ type Limits struct {
 	// alone would not limit that work: an operation is skipped if its key's own history has since dropped it, which is
 	// common with many renewals.
 	HistoryExamined int
-	// DetachedKeys limits one page of the list of keys that have left a session. It is at most [protocol.MaxDetachedKeys].
+	// DetachedKeys limits one page of the list of keys that have left a session. It is at most
+	// [protocol.MaxDetachedKeys].
 	DetachedKeys int
 	// TrimEntries limits how many old log entries are removed from the history of all keys each time a new entry is
 	// applied. Otherwise, lowering [Settings].HistoryOperations would remove the whole excess at once, and stall the

@@ -129,7 +129,7 @@ func (op Op) String() string {
 // Mode is a variant of [OpEvict] or [OpRetire].
 type Mode uint8
 
-// Modes. Their values are part of the log format and never change.
+// Modes. Their values are part of the log format and never change. The leader uses 3 for automatic cleanup.
 const (
 	// EvictAtEnd rejects further renewals and lets the lease expire, which preserves mutual
 	// exclusion.

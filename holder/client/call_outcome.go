@@ -69,8 +69,8 @@ func (o *callOutcome[R]) result(ctx context.Context) (reply[R], error) {
 
 // inconclusive reports whether a rejection says nothing about the other attempts of its call.
 //
-// For example, one node can reject an attempt for overload while another applies it. [protocol.KeepUnknown] has the list
-// of such errors: it leaves an unknown outcome unknown exactly if the error that follows is one of them.
+// For example, one node can reject an attempt for overload while another applies it. [protocol.KeepUnknown] has
+// the list of such errors: it leaves an unknown outcome unknown exactly if the error that follows is one of them.
 func inconclusive(rejection error) bool {
 	return errors.Is(protocol.KeepUnknown(lease.ErrOutcomeUnknown, rejection), lease.ErrOutcomeUnknown)
 }

@@ -60,7 +60,8 @@ func ValidateMemberID(id string) error {
 // ValidateMemberChange returns an [*lease.InvalidError] if the action or the ID is invalid.
 func ValidateMemberChange(c lease.MemberChange) error {
 	switch c.Action {
-	case lease.MemberAdd, lease.MemberPromote, lease.MemberDemote, lease.MemberRemove, lease.MemberReplace, lease.MemberTransfer:
+	case lease.MemberAdd, lease.MemberPromote, lease.MemberDemote, lease.MemberRemove,
+		lease.MemberReplace, lease.MemberTransfer:
 		return ValidateMemberID(c.ID)
 	}
 	return &lease.InvalidError{

@@ -6,8 +6,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Operations that have no event and appear in no history. They continue the values of [lease.Op], and are part of the log
-// format.
+// Operations that have no event and appear in no history. They continue the values of [lease.Op], and are part of
+// the log format.
 const (
 	// OpOpenSession and OpRenewSession apply to a [lease.Session], and have no key.
 	OpOpenSession  lease.Op = 8

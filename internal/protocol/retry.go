@@ -36,7 +36,8 @@ func KeepUnknown(earlier, latest error) error {
 // its retry.
 func isInconclusive(rejection error) bool {
 	switch lease.CodeOf(rejection) {
-	case lease.CodeUnavailable, lease.CodeExhausted, lease.CodeForbidden, lease.CodeUnauthenticated, lease.CodeWrongCluster:
+	case lease.CodeUnavailable, lease.CodeExhausted, lease.CodeForbidden,
+		lease.CodeUnauthenticated, lease.CodeWrongCluster:
 		return true
 	default:
 		// The cluster's limit on TTLs may have been lowered between the attempts. Any other invalid field would

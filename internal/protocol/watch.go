@@ -31,7 +31,7 @@ func EventKindOf(op lease.Op) lease.EventKind {
 		return lease.Retired
 	case lease.OpRestore:
 		return lease.Restored
-	default: // lease.OpForget; the operations on sessions have no events
+	default: // OpForget; the operations on sessions have no events
 		return lease.Forgotten
 	}
 }
