@@ -7,6 +7,7 @@ import (
 )
 
 // NewReplicaCollector is like [NewCollector] for the keys of r. It does not include [ondemand.Replica.Holder].
+// It is as unstable as package ondemand.
 func NewReplicaCollector[T any](r *ondemand.Replica[T]) prometheus.Collector {
 	keys := prometheus.NewDesc("leasenode_replica_keys", "Keys that have started and are not stopping.", nil, nil)
 	peers := prometheus.NewDesc("leasenode_replica_peers", "Other replicas to which this one can move keys.", nil, nil)
