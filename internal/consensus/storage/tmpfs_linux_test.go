@@ -52,8 +52,8 @@ func fillDisk(t *testing.T, dir string) (release func()) {
 	return func() { require.NoError(t, os.Remove(path)) }
 }
 
-// refillDisk uses up the space that has become free since fillDisk, as when the log gives up preallocating a segment
-// file. It leaves 1 MiB for a vote, because the free space may also be that of the deleted ballast file.
+// refillDisk uses up the space that has become free since fillDisk. It leaves 1 MiB for a vote, because the free
+// space may be that of the deleted ballast file.
 func refillDisk(t *testing.T, dir string) {
 	t.Helper()
 	f, err := os.OpenFile(filepath.Join(dir, "hog"), os.O_APPEND|os.O_WRONLY, 0)
