@@ -84,14 +84,14 @@ func (s *service) dialBuffered(ctx context.Context, network, address string) (ne
 	return bufferedConn{conn, writes}, nil
 }
 
-// With 64 file descriptors, the proxy has 28 places for requests.
+// With 64 file descriptors, the proxy has 24 places for requests.
 func TestKeyTakesOnlyAShareOfTheFreePlaces(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.descriptors = 64
 		r := s.startWithKeys()
 		for range 2 {
-			require.Equal(s, 21, r.fill(always("/t/a/")))
-			require.Equal(s, 6, r.fill(always("/t/b/")))
+			require.Equal(s, 18, r.fill(always("/t/a/")))
+			require.Equal(s, 5, r.fill(always("/t/b/")))
 			require.Equal(s, 1, r.fill(always("/t/c/")))
 			require.Regexp(s, tooManyRequests, r.get("/public/"))
 			time.Sleep(time.Minute)
@@ -99,11 +99,31 @@ func TestKeyTakesOnlyAShareOfTheFreePlaces(t *testing.T) {
 	})
 }
 
+// More streams arrive than there are connections. They displace idle ones, such as that of the peer's probes.
+func TestFullReplicaShedsAndStaysReachable(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.config.NoBalance = true
+		s.descriptors = 64
+		full := s.startWithKeys()
+		const streams = 40
+		for i := range streams {
+			full.get(inventedKey(i))
+		}
+		peer := s.start()
+		for i := range streams {
+			full.begin(inventedKey(i) + "answer?1m")
+		}
+		time.Sleep(20 * time.Second)
+		require.Equal(s, "200 ok", full.health())
+		require.Regexp(s, tooManyRequests, peer.get("/t/a/"))
+	})
+}
+
 func TestNewKeysTakeOneShareOfThePlacesTogether(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.descriptors = 64
 		r := s.startWithKeys()
-		require.Equal(s, 24, r.fill(inventedKey)) // 5/6 of 28
+		require.Equal(s, 20, r.fill(inventedKey)) // 5/6 of 24
 		require.Equal(s, "200 r1", r.get("/t/a/"))
 	})
 }
@@ -114,8 +134,8 @@ func TestConnectionTakesALargerShareOfThePlacesThanAKey(t *testing.T) {
 		http1 := s.client
 		r := s.startWithKeys()
 		s.client = s.newHTTP2Client()
-		require.Equal(s, 21, r.fill(always("/t/a/")))
-		require.Equal(s, 4, r.fill(always("/t/b/")))
+		require.Equal(s, 18, r.fill(always("/t/a/")))
+		require.Equal(s, 3, r.fill(always("/t/b/")))
 
 		response, err := http1.Do(r.request("/t/b/"))
 		require.NoError(s, err)

@@ -39,6 +39,8 @@ type Proxy struct {
 	Clients, Metrics *Pool
 	// Requests limits the requests in progress. A limit on connections is not enough: each request needs an outgoing
 	// connection, and one incoming HTTP/2 connection can carry hundreds of requests.
+	//
+	// There are fewer requests than connections, so that a full proxy can still shed requests and respond to its peers.
 	Requests int
 	// RequestBytes limits the memory of those requests.
 	RequestBytes int64
@@ -49,7 +51,7 @@ type Proxy struct {
 // NewProxy divides the descriptors. The shares are:
 //
 //	7/16      connections from clients
-//	7/16      outgoing connections, one for each request in progress
+//	7/16      outgoing connections; requests in progress need one each, and get 7/8 of them
 //	1/16      outgoing connections of abandoned requests, but at most maxAbandoned (4,096)
 //	1/32      connections to the metrics port, but at most maxUntrusted (4,096)
 //	the rest  files, the cluster, callbacks and health checks
@@ -63,7 +65,7 @@ func NewProxy(cfg ProxyConfig) Proxy {
 	return Proxy{
 		Clients:      newPool(proxyClientLimits(clients), cfg.Logger),
 		Metrics:      newPool(proxyMetricsLimits(metrics), cfg.Logger),
-		Requests:     clients,
+		Requests:     clients * 7 / 8,
 		RequestBytes: memory / 2,
 		Abandoned:    min(descriptors/16, maxAbandoned),
 	}
