@@ -19,6 +19,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/proxy/internal/core"
+	"github.com/leasenode/leasenode/proxy/internal/health"
 	"github.com/leasenode/leasenode/proxy/internal/keys"
 	"github.com/leasenode/leasenode/proxy/internal/pace"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
@@ -75,7 +76,7 @@ type Config struct {
 	// ShutdownDelay is how long a shutdown keeps serving, so that load balancers can notice it.
 	ShutdownDelay time.Duration
 	// HangTimeout is how long the application may respond to nothing before it loses its keys and the
-	// command is killed. It must be at least 3 s.
+	// command is killed. One that fails Health keeps its keys for as long. It must be at least 3 s.
 	HangTimeout time.Duration
 	// ClientTimeout is how long a client may stall its upload or download. It must be at least 1 s.
 	ClientTimeout time.Duration
@@ -152,6 +153,8 @@ type system struct {
 	processors int
 	// openScheduler returns what tells the proxy that it has CPU time for more requests.
 	openScheduler func() (scheduler, error)
+	// decideHealth is [health.Decide].
+	decideHealth func(health.Decision, health.Input) health.Decision
 }
 
 type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
@@ -165,6 +168,7 @@ func newSystem() *system {
 		memory:        memoryLimit(),
 		processors:    runtime.GOMAXPROCS(0),
 		openScheduler: func() (scheduler, error) { return pace.OpenRuntime() },
+		decideHealth:  health.Decide,
 		findServer:    findServer,
 		openStore:     tenantdb.OpenStore,
 		leaseClock:    holder.NewClock(),

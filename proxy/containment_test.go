@@ -343,9 +343,9 @@ func TestFailingApplicationLosesItsKeys(t *testing.T) {
 		check   http.HandlerFunc
 		seconds int
 	}{
-		"mostly fails": {failChecks(4, 5, 0), 15},
-		"drops":        {dropConnection, 15},
-		"hangs":        {func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }, 60 + 30},
+		"mostly fails": {failChecks(4, 5, 0), 60 + 10},
+		"drops":        {dropConnection, 60 + 10},
+		"hangs":        {func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }, 2*60 + 30},
 	} {
 		simulate(t, func(s *service) {
 			s.config.Health = "/health"
@@ -353,13 +353,73 @@ func TestFailingApplicationLosesItsKeys(t *testing.T) {
 			a, b := s.startPair()
 			a.handle("health", test.check)
 			a.handle("stop", dropConnection)
-			for range test.seconds {
+			for second := range test.seconds {
+				if second == 59 {
+					require.Equal(s, 1, a.keys(), "%s: it has not waited for the hang timeout", name)
+				}
 				a.get("/public/")
 				time.Sleep(time.Second)
 			}
 			require.Equal(s, 1, b.keys(), name)
 		})
 	}
+}
+
+// After the first evacuation, the fault goes from replica to replica, as if balancing moved a busy tenant.
+func TestFaultThatHasFollowedItsTenantMovesNoOthers(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.config.Health = "/health"
+		all := []*replica{s.start(), s.start(), s.start()}
+		for i, r := range all {
+			r.handle("health", respond500)
+			time.Sleep(2 * s.config.HangTimeout)
+			require.Equal(s, i > 0, r.ready(), r.name)
+			r.handlers.Clear()
+		}
+	})
+}
+
+// One of two is the smallest group that can step aside.
+func TestOnlyAMinorityStepsAsideForItsApplication(t *testing.T) {
+	for replicas, minority := range map[int]int{2: 1, 4: 1, 5: 2} {
+		simulate(t, func(s *service) {
+			s.config.Health = "/health"
+			var all []*replica
+			for range replicas {
+				all = append(all, s.start())
+			}
+			for _, r := range all[:replicas-1] {
+				r.handle("health", respond500)
+				time.Sleep(recoveryTime)
+			}
+			require.Len(s, slices.DeleteFunc(all, (*replica).ready), minority)
+		})
+	}
+}
+
+func TestDegradedReplicaBalances(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.config.Health = "/health"
+		a, b := s.start(), s.start()
+		a.handle("health", respond500)
+		b.handle("health", respond500)
+		time.Sleep(recoveryTime)
+		for _, key := range healthKeys() {
+			a.get("/t/" + key + "/")
+		}
+		time.Sleep(recoveryTime)
+		require.Equal(s, "200 degraded: application", b.health())
+		require.Equal(s, 3, b.keys())
+
+		healthy := s.start()
+		time.Sleep(recoveryTime)
+		require.Equal(s, 2, healthy.keys())
+		for i := range 6 {
+			healthy.get(inventedKey(i))
+		}
+		time.Sleep(recoveryTime)
+		require.Equal(s, 8, healthy.keys(), "it has given tenants to replicas that are worse off")
+	})
 }
 
 func TestBrokenLinkDoesNotExcuseAFailingStopCallback(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/test/pipenet"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/health"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
@@ -21,6 +22,7 @@ func (c *Config) Simulate(network *pipenet.Network, clock lease.Clock, descripto
 		processors:  1,
 	}
 	c.SimulateMachine(Machine{})
+	c.system.decideHealth = health.Decide
 	c.system.checkBind = func(address string) error {
 		listener, err := network.Listen("tcp", address)
 		if err != nil {
@@ -65,6 +67,13 @@ func (c *Config) SimulateStore(store objects.Store) {
 func (c *Config) SimulateFaults(dial dialFunc, disk tenantdb.Disk) {
 	c.system.dial = dial
 	c.system.disk = disk
+}
+
+// NeverStepAside hides all faults from the proxy's decisions about its health. Call it after Simulate.
+func (c *Config) NeverStepAside() {
+	c.system.decideHealth = func(last health.Decision, in health.Input) health.Decision {
+		return health.Decide(last, health.Input{Serving: in.Serving, Stopping: in.Stopping})
+	}
 }
 
 // HostFacing is hostFacing.

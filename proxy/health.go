@@ -84,7 +84,7 @@ func (p *proxy) decideHealth(elapsed time.Duration) health.Input {
 	in.Elapsed = elapsed
 
 	last := h.current.Load()
-	next := last.followedBy(health.Decide(last.Decision, in))
+	next := last.followedBy(p.system.decideHealth(last.Decision, in))
 	h.current.Store(next)
 	if next.String() != last.String() {
 		p.logHealth(next.Verdict, cause)
@@ -101,6 +101,7 @@ func (p *proxy) decideHealth(elapsed time.Duration) health.Input {
 func (p *proxy) observeLocked(inst *instance) (in health.Input, cause error) {
 	h, state, membership := p.health, p.state.load(), inst.replica.Membership()
 	in = health.Input{Name: membership.Name, Serving: !inst.ended(), Stopping: p.serving.Err() != nil}
+	in.HangTimeout = p.HangTimeout
 	in.Backlogged = h.backlogged.Load()
 	in.Peers, cause = h.probes.describe(membership.Peers, p.now())
 	note := func(dependency health.Faults, err error) {
@@ -118,7 +119,7 @@ func (p *proxy) observeLocked(inst *instance) (in health.Input, cause error) {
 	note(health.Disk, h.disk.fault(p.now()))
 	note(health.Store, h.store.fault(p.now()))
 	note(health.Cluster, membership.Err)
-	if h.store.wasSlow(p.now()) {
+	if h.store.isSlow(p.now()) {
 		in.Slow = health.Store
 	}
 
@@ -152,8 +153,10 @@ func modeOf(v health.Verdict) ondemand.Mode {
 		return ondemand.ModeEvacuating
 	case v.TakesKeys:
 		return ondemand.ModeNormal
-	default:
+	case v.State == health.Stopping:
 		return ondemand.ModeCordoned
+	default:
+		return ondemand.ModeOffloading
 	}
 }
 

@@ -74,7 +74,8 @@ func breakCluster(ctx context.Context, r *notesReplica, hangs bool) {
 }
 
 // TestHealthSeeds breaks one dependency of one, two or all three replicas, behind a load balancer. Any 63 consecutive
-// seeds have every combination with an error, a hang, and a fault that comes and goes.
+// seeds have every combination with an error, a hang, and a fault that comes and goes. It then draws faults that follow
+// a tenant or the load.
 func TestHealthSeeds(t *testing.T) {
 	faults := dependencyFaults()
 	for i := range cmp.Or(*seedCount, testsize.Pick[uint64](63, 7)) {
@@ -89,6 +90,10 @@ func TestHealthSeeds(t *testing.T) {
 		t.Run(fmt.Sprintf("%d-%s-%s-on-%d", seed, run.fault.name, run.kind, run.broken), func(t *testing.T) {
 			simulateNotes(t, run.run)
 		})
+	}
+	for i := range cmp.Or(*seedCount, testsize.Pick[uint64](4, 1)) {
+		load := drawLoad(int(*firstSeed + i))
+		t.Run(load.String(), load.compare)
 	}
 }
 
@@ -111,7 +116,8 @@ func healthKeys() []string { return []string{"k1", "k2", "k3", "k4", "k5", "k6"}
 
 func (s *healthRun) shared() bool { return s.broken == len(s.replicas) }
 
-func (s *healthRun) run(service *notesService) {
+// startService starts three replicas, and deals the keys to them.
+func (s *healthRun) startService(service *notesService, keys []string) {
 	s.notesService = service
 	s.owners, s.moves = map[string]string{}, map[string]int{}
 	s.config.Health = "/health"
@@ -121,9 +127,25 @@ func (s *healthRun) run(service *notesService) {
 		s.inUse = append(s.inUse, s.start())
 		time.Sleep(upTo(s.random, time.Second))
 	}
-	for i, key := range healthKeys() {
+	for i, key := range keys {
 		s.replicas[i%3].read(key)
 	}
+}
+
+func (s *healthRun) all() []*notesReplica {
+	s.notesService.mu.Lock()
+	defer s.notesService.mu.Unlock()
+	return slices.Clone(s.replicas)
+}
+
+// stays reports whether the fault is one for which nobody steps aside, because too many replicas have it.
+func (s *healthRun) stays() bool {
+	mayBeLoad := s.fault.reason == "application" || s.fault.reason == "disk"
+	return s.shared() || (mayBeLoad && s.broken > 1)
+}
+
+func (s *healthRun) run(service *notesService) {
+	s.startService(service, healthKeys())
 
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
@@ -146,7 +168,7 @@ func (s *healthRun) run(service *notesService) {
 	time.Sleep(recoveryTime)
 	s.requireServed("after")
 	stop()
-	if s.shared() {
+	if s.stays() {
 		s.checkMoves()
 	}
 	if s.kind != "flapping" {
@@ -176,18 +198,22 @@ func (s *healthRun) failOnce() {
 	}
 	time.Sleep(recoveryTime - time.Second)
 	first.Wait()
+	if s.fault.reason == "store" && s.kind == "hang" && s.broken == 2 {
+		time.Sleep(s.config.SQLiteTimeout) // until then, the store may only be slow
+	}
 	for i, r := range s.replicas {
 		switch {
-		case s.shared():
-			require.Contains(s, r.health(), "200 degraded: "+s.fault.reason, r.name)
-		case i < s.broken:
-			require.Contains(s, r.health(), "503 unhealthy: "+s.fault.reason, r.name)
-		default:
+		case i >= s.broken:
 			require.Equal(s, "200 ok", r.health(), r.name)
+		case s.stays():
+			require.Contains(s, r.health(), "200 degraded: "+s.fault.reason, r.name)
+		default:
+			require.Contains(s, r.health(), "503 unhealthy: "+s.fault.reason, r.name)
 		}
 	}
-	if !s.shared() {
-		if s.fault.name == "application" && s.kind == "hang" {
+	if !s.stays() {
+		if s.fault.name == "application" {
+			require.Positive(s, s.replicas[0].keys())
 			time.Sleep(s.config.HangTimeout) // only the user can say how long the application may be busy
 		}
 		s.requireServed("during")
@@ -226,7 +252,7 @@ func (s *healthRun) checkMoves() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	require.Len(s, s.owners, len(healthKeys()))
-	if s.shared() {
+	if s.stays() {
 		require.Empty(s, s.moves, "a shared fault has moved tenants")
 		require.Zero(s, s.removed, "a shared fault has taken replicas out")
 	}
@@ -259,7 +285,7 @@ func (s *healthRun) entries() []*notesReplica {
 // balanceLoop follows /readyz every 2 s.
 func (s *healthRun) balanceLoop(ctx context.Context) {
 	for sleep(ctx, 2*time.Second) {
-		ready := slices.DeleteFunc(slices.Clone(s.replicas), func(r *notesReplica) bool { return !r.ready() })
+		ready := slices.DeleteFunc(s.all(), func(r *notesReplica) bool { return !r.ready() })
 		s.mu.Lock()
 		s.removed += max(0, len(s.inUse)-len(ready))
 		s.inUse = ready

@@ -33,24 +33,35 @@ type dependency struct {
 	began, newest int
 	err           error         // of newest
 	waitingSince  time.Duration // for a check after newest
-	slowUntil     time.Duration // see wasSlow
+	slowUntil     time.Duration // see isSlow
 }
 
 // fault returns nil unless the latest check has failed, or the next is overdue.
 func (d *dependency) fault(now time.Duration) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.err == nil && d.began > d.newest && now-d.waitingSince > health.Overdue {
+	if d.err == nil && d.waitedLocked(now) > health.Overdue {
 		return errOverdue
 	}
 	return d.err
 }
 
-// wasSlow reports whether a check has just ended that took most of [health.Patience].
-func (d *dependency) wasSlow(now time.Duration) bool {
+// isSlow reports whether the dependency may only be overloaded: a check has just taken most of [health.Patience], or
+// is overdue, but none has failed or timed out.
+func (d *dependency) isSlow(now time.Duration) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return now < d.slowUntil
+	waited := d.waitedLocked(now)
+	slow := now < d.slowUntil || waited > health.Overdue
+	return slow && d.err == nil && waited < checkTimeout
+}
+
+// waitedLocked returns how long checks have been in progress without a result.
+func (d *dependency) waitedLocked(now time.Duration) time.Duration {
+	if d.began == d.newest {
+		return 0
+	}
+	return now - d.waitingSince
 }
 
 func (d *dependency) begin(now time.Duration) (number int, due bool) {
@@ -101,7 +112,7 @@ func (p *proxy) checkStorage(ctx context.Context, checks *sync.WaitGroup, peers 
 	start(&p.health.disk, p.databases.CheckDisk)
 
 	failsOnPeer := slices.ContainsFunc(peers, func(peer health.Peer) bool { return peer.Faults.Has(health.Store) })
-	onProbation := p.health.current.Load().Report.Probation // it may have no tenant whose uploads would fail
+	onProbation := p.health.current.Load().Report.Probation != 0 // it may have no tenant whose uploads would fail
 	if failsOnPeer || onProbation || p.health.store.fault(p.now()) != nil || p.databases.DoubtsStore(health.Overdue) {
 		start(&p.health.store, p.databases.CheckStore)
 	}

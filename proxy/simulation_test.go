@@ -63,6 +63,8 @@ type service struct {
 	// descriptors is the file descriptor limit of a proxy, or 0.
 	descriptors int
 	machine     proxy.Machine
+	// neverStepAside makes the replicas a control for their healing.
+	neverStepAside bool
 	// workers limits the connections that an application accepts, unless it is 0.
 	workers int
 	clock   lease.Clock
@@ -183,6 +185,9 @@ func (s *service) launch(threads int, store *leasetest.Faulty) *replica {
 	c.SimulateMachine(s.machine)
 	c.SimulateStore(s.databaseStore)
 	c.SimulateFaults(r.dial, &r.disk)
+	if s.neverStepAside {
+		c.NeverStepAside()
+	}
 	if s.sidecar {
 		s.tasks.Go(func() {
 			_ = r.runApplication(proxy.Process{Terminate: context.Background(), Kill: context.Background()})

@@ -139,7 +139,7 @@ func defineProxyFlags(flags *pflag.FlagSet, c *proxy.Config) {
 	flags.DurationVar(&c.ShutdownDelay, "shutdown-delay", c.ShutdownDelay,
 		"how long to keep serving after SIGTERM, until load balancers have noticed")
 	flags.DurationVar(&c.HangTimeout, "hang-timeout", c.HangTimeout,
-		"how long the application may respond to nothing before it loses its keys")
+		"how long the application may respond to nothing, or fail --health, before it loses its keys")
 	flags.DurationVar(&c.ClientTimeout, "client-timeout", c.ClientTimeout,
 		"how long a client may stall its upload or download")
 	flags.IntVar(&c.MaxKeys, "capacity", c.MaxKeys,

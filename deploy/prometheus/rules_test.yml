@@ -1087,7 +1087,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: notes, reason: store}
             exp_annotations:
-              summary: 'No replica of notes is free of faults: store'
+              summary: 'Replicas of notes keep serving with a fault: store'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeservicedegraded
 
   - name: LeasenodeProxyTakesNoTenants leaves an unhealthy proxy to its own alert

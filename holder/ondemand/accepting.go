@@ -16,6 +16,8 @@ const (
 	ModeNormal Mode = iota
 	// ModeCordoned takes no keys from peers, and gives none away for balance.
 	ModeCordoned
+	// ModeOffloading takes no keys from peers, but still gives them those above its share.
+	ModeOffloading
 	// ModeEvacuating takes no keys from peers, and gives up its own as a drain does, even if no peer has room for them.
 	// It is for a replica that cannot serve, so a key waits for its callers for at most 2 s.
 	ModeEvacuating
@@ -41,7 +43,7 @@ func (r *Replica[T]) SetMode(mode Mode) {
 				r.placer.beginMoveLocked(a)
 			}
 		}
-	case ModeCordoned:
+	case ModeCordoned, ModeOffloading:
 	}
 }
 

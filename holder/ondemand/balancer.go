@@ -75,7 +75,8 @@ func (b *balancer[T]) trackImbalanceLocked(l loads) {
 // isDueLocked reports whether an imbalance has lasted, and this replica may correct it.
 func (b *balancer[T]) isDueLocked() bool {
 	lasted := b.dueAt != 0 && b.placer.now() >= b.dueAt
-	return lasted && b.replica.mode == ModeNormal && !b.replica.config.NoBalance
+	gives := b.replica.mode == ModeNormal || b.replica.mode == ModeOffloading
+	return lasted && gives && !b.replica.config.NoBalance
 }
 
 // loadsLocked returns the key counts as they will be if all open offers succeed. It leaves out the suspect peers.
@@ -88,5 +89,13 @@ func (p *placer[T]) loadsLocked() loads {
 // succeeds on it, so balancing uses these loads to give it that chance.
 func (p *placer[T]) loadsWithSuspectsLocked() loads {
 	trusted, suspect := p.peers.available(p.now(), p.replica.mode)
-	return loads{own: p.keyCountLocked() - p.offers.unclaimed, peers: append(trusted, suspect...)}
+	l := loads{own: p.keyCountLocked() - p.offers.unclaimed, peers: append(trusted, suspect...)}
+	if p.replica.mode == ModeOffloading { // others may be offloading too, and need the same room
+		for _, other := range p.peers {
+			if !other.Accepting && other.Keys >= l.own {
+				l.rivals = append(l.rivals, load{name: other.Name, keys: other.Keys})
+			}
+		}
+	}
+	return l
 }

@@ -15,6 +15,8 @@ import (
 type loads struct {
 	own   int
 	peers []load
+	// rivals take no keys, but count toward the mean.
+	rivals []load
 }
 
 type load struct {
@@ -32,7 +34,10 @@ func (l loads) mean() float64 {
 	for _, p := range l.peers {
 		total += p.keys
 	}
-	return float64(total) / float64(len(l.peers)+1)
+	for _, p := range l.rivals {
+		total += p.keys
+	}
+	return float64(total) / float64(1+len(l.peers)+len(l.rivals))
 }
 
 // share returns the most keys that a replica has if all are balanced.

@@ -345,7 +345,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: 'No replica of {{ $labels.job }} is free of faults: {{ $labels.reason }}'
+          summary: 'Replicas of {{ $labels.job }} keep serving with a fault: {{ $labels.reason }}'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeservicedegraded
 
       - alert: LeasenodeProxyNotReady

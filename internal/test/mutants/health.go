@@ -27,6 +27,12 @@ func health() []Mutant {
 		without("doubts-of-peers", "in.Elapsed = elapsed",
 			"in.Elapsed = elapsed\nfor i := range in.Peers { in.Peers[i].Doubtful = 0 }", "TestSharedFaultOfTheApplicationMovesNothing"),
 		without("slowness", "in.Slow = health.Store", "", "TestSharedSlowStoreMovesNothing"),
+		without("hang-timeout", "in.HangTimeout = p.HangTimeout", "", seeds+"/.*application-error-on-1"),
+		without("overload-of-the-store", "in.Slow = health.Store", "", seeds+"/.*store-follows-two-tenants"),
+		without("probation-of-peers", "in.Elapsed = elapsed",
+			"in.Elapsed = elapsed\nfor i := range in.Peers { in.Peers[i].Probation = 0 }", seeds+"/.*check-follows-one-tenant"),
+		without("followed-faults-of-peers", "in.Elapsed = elapsed",
+			"in.Elapsed = elapsed\nfor i := range in.Peers { in.Peers[i].Followed = 0 }", "TestFaultThatHasFollowedItsTenantMovesNoOthers"),
 		without("lost-leases", "in.Lost = health.Cluster", "", "TestRecurringFaultStopsAttractingTenants"),
 	}
 }

@@ -1,6 +1,7 @@
 package service
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -38,6 +39,7 @@ func (s *Service) loseCluster(ctx context.Context, victim *replica) {
 
 // loseStore makes the victim's requests to S3 hang, or its mount fail.
 func (s *Service) loseStore(ctx context.Context, victim *replica, timeline *faultTimeline) error {
+	defer s.awaitRecovery(ctx, victim) // or another replica's hang would seem to have followed the tenants
 	defer s.awaitAllReady(ctx)
 	if s.DataStore != Directory {
 		victim.s3.Inject(faultystore.Hold)
@@ -157,6 +159,16 @@ func (s *Service) isReady(ctx context.Context, r *replica) bool {
 	defer cancel()
 	status, _, err := s.exchange(ctx, r.metrics, "GET /readyz", history.Request{})
 	return err == nil && status == http.StatusOK
+}
+
+// awaitRecovery waits while r reports that it is recovering.
+func (s *Service) awaitRecovery(ctx context.Context, r *replica) {
+	for ; ctx.Err() == nil; sleep(ctx, roundInterval) {
+		_, body, _ := s.exchange(ctx, r.metrics, "GET /readyz", history.Request{})
+		if !bytes.HasPrefix(body, []byte("recovering")) {
+			return
+		}
+	}
 }
 
 // awaitAllReady gives the replicas as long to return after a fault as they have to start, and records any that does not.

@@ -4,9 +4,13 @@
 // A replica has a "fault" in a dependency while its work with that dependency fails or is overdue. That alone changes
 // little, because the fault may be brief, or shared by all replicas. A replica steps aside only when a peer has been
 // better off for [Patience] without interruption.
+//
+// A fault that load could cause may follow the tenants to the next replica. For such a fault, only a minority steps
+// aside, and nobody does once it seems to have followed them.
 package health
 
 import (
+	"math/bits"
 	"slices"
 	"strings"
 	"time"
@@ -51,6 +55,8 @@ const (
 
 	// Work is what the application needs for a request that has reached it.
 	Work = Application | Store | Disk
+	// overload has the faults that load could cause, besides those of [Input.Slow].
+	overload = Silence | Application | Disk
 )
 
 // Has reports whether f has any of the given faults.
@@ -75,7 +81,7 @@ type State string
 const (
 	Starting   State = "starting" // its application is not listening
 	Healthy    State = "healthy"
-	Degraded   State = "degraded"   // it has a lasting fault, but no peer is better off
+	Degraded   State = "degraded"   // it has a lasting fault, but stepping aside might not help
 	Unhealthy  State = "unhealthy"  // it has stepped aside
 	Recovering State = "recovering" // it works again, and is on probation
 	Stopping   State = "stopping"
@@ -85,7 +91,7 @@ const (
 type Verdict struct {
 	State  State
 	Reason Faults
-	// TakesKeys and Evacuates say what happens to tenants. If neither is true, they stay.
+	// TakesKeys and Evacuates say what happens to tenants. If neither is true, they leave only for balance.
 	TakesKeys, Evacuates bool
 }
 
@@ -110,8 +116,10 @@ type Input struct {
 	Serving  bool // the application has started, and has not ended
 	Stopping bool
 	Faults   Faults
-	// Slow names the dependencies that work, but take most of Patience to do so.
+	// Slow names the dependencies that have not failed, but are overdue, or take most of Patience to work.
 	Slow Faults
+	// HangTimeout is how long an application that fails its check keeps its tenants.
+	HangTimeout time.Duration
 	// Backlogged means that new connections wait behind a flood. That explains why a peer cannot connect, and is no
 	// fault: the flood would follow the tenants to the next replica.
 	Backlogged bool
@@ -142,7 +150,13 @@ type probation struct {
 	workedFor time.Duration
 }
 
-func (p probation) active() bool { return p.workedFor < p.length }
+// active returns the reason for the probation, or 0 if it is over.
+func (p probation) active() Faults {
+	if p.workedFor >= p.length {
+		return 0
+	}
+	return p.reason
+}
 
 // next returns the probation after elapsed. offense is what has cost the replica its tenants in that time, if anything.
 func (p probation) next(elapsed time.Duration, works bool, offense Faults) probation {
@@ -169,7 +183,7 @@ func Decide(last Decision, in Input) Decision {
 
 	var d Decision
 	faults := v.faults()
-	var lasting Faults
+	var lasting, recent Faults
 	for i := range d.faultFor {
 		d.faultFor[i] = heldFor(faults.Has(1<<i), last.faultFor[i])
 		if d.faultFor[i] >= Patience {
@@ -179,9 +193,21 @@ func Decide(last Decision, in Input) Decision {
 		if ((faults | in.Slow) & Work).Has(1 << i) {
 			d.doubtLeft[i] = memory
 		}
+		if d.doubtLeft[i] > 0 {
+			recent |= 1 << i
+		}
 	}
-	d.worseFor = heldFor(v.isWorseOff(), last.worseFor)
-	d.replaceableFor = heldFor(v.isReplaceable(), last.replaceableFor)
+	v.self.Doubtful = recent
+	v.self.Followed = (last.Report.Followed | v.leftPeers()) & recent
+
+	// A replica that has already taken a step does not take it back because a peer fails too.
+	mayBeLoad := faults&^(overload|in.Slow) == 0
+	mayStepAside := !mayBeLoad || (v.isInMinority() && !faults.Has(v.self.Followed))
+	failingFor := d.faultFor[bits.TrailingZeros(uint(Application))]
+	mayBeBusy := faults&^Silence == Application && failingFor+Patience <= in.HangTimeout
+	mayEvacuate := last.Evacuates || (mayStepAside && !mayBeBusy)
+	d.worseFor = heldFor(v.isWorseOff() && (mayStepAside || last.worseFor >= Patience), last.worseFor)
+	d.replaceableFor = heldFor(v.isReplaceable() && mayEvacuate, last.replaceableFor)
 
 	evacuates := d.replaceableFor >= Patience
 	offense := in.Lost
@@ -189,7 +215,7 @@ func Decide(last Decision, in Input) Decision {
 		offense |= faults
 	}
 	d.probation = last.probation.next(in.Elapsed, in.Serving && faults == 0, offense)
-	onProbation := d.probation.active() && v.hasHealthyPeer()
+	onProbation := d.probation.active() != 0 && v.hasHealthyPeer()
 	unproven := last.State == Unhealthy && d.probation.workedFor < d.probation.length/readyDivisor
 
 	switch {
@@ -203,8 +229,8 @@ func Decide(last Decision, in Input) Decision {
 		d.Verdict = Verdict{State: Unhealthy, Reason: d.probation.reason}
 	case onProbation:
 		d.Verdict = Verdict{State: Recovering, Reason: d.probation.reason}
-	case lasting != 0:
-		d.Verdict = Verdict{State: Degraded, Reason: lasting}
+	case lasting != 0: // a tenant cannot start without the store and the disk
+		d.Verdict = Verdict{State: Degraded, Reason: lasting, TakesKeys: !v.isWorseOff() && !faults.Has(Store|Disk)}
 	default:
 		d.Verdict = Verdict{State: Healthy, TakesKeys: !faults.Has(Work)}
 	}

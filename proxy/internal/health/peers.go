@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"reflect"
 	"slices"
+	"strings"
 )
 
 // maxNames limits each list of a [Report], so that its JSON has less than 1 KiB.
@@ -14,13 +15,16 @@ type Report struct {
 	// Serial increases with each change.
 	Serial uint64 `json:"serial"`
 	// Health is the replica's [Verdict], as text.
-	Health    string `json:"health"`
-	Serving   bool   `json:"serving,omitempty"`
-	Probation bool   `json:"probation,omitempty"`
+	Health  string `json:"health"`
+	Serving bool   `json:"serving,omitempty"`
+	// Probation has the faults for which the replica is on probation.
+	Probation Faults `json:"probation,omitempty"`
 	// Faults are those of this moment, however brief, except for Forwarding.
 	Faults Faults `json:"faults,omitempty"`
 	// Doubtful names the dependencies that are not known to work well.
 	Doubtful Faults `json:"doubtful,omitempty"`
+	// Followed names those of them whose fault seems to have come with the tenants of a peer.
+	Followed Faults `json:"followed,omitempty"`
 	// Unreachable names the peers whose probes fail.
 	Unreachable []string `json:"unreachable,omitempty"`
 	// UnreachableFor names the peers that report this replica as unreachable. It shows them that it has not died.
@@ -54,9 +58,9 @@ type view struct {
 	cutOff, allCutOff bool
 }
 
-func newView(in Input, onProbation bool) view {
+func newView(in Input, probation Faults) view {
 	v := view{self: Peer{Name: in.Name}}
-	v.self.Report = Report{Serving: in.Serving && !in.Stopping, Faults: in.Faults, Probation: onProbation}
+	v.self.Report = Report{Serving: in.Serving && !in.Stopping, Faults: in.Faults, Probation: probation}
 	hasCluster := !in.Faults.Has(Cluster)
 	for _, p := range in.Peers {
 		if !p.Serving {
@@ -117,7 +121,7 @@ func connected(all []Peer) (chosen []Peer) {
 				outbound++
 			}
 		}
-		if p.Probation {
+		if p.Probation != 0 {
 			probation = 1
 		}
 		rank[p.Name] = []int{int(p.failures()), inbound + outbound, probation, inbound}
@@ -166,20 +170,35 @@ func (v view) isReplaceable() bool {
 	return fails && !v.self.Faults.Has(Cluster) && slices.ContainsFunc(v.peers, works)
 }
 
+// isInMinority reports whether most replicas are ready and have no fault. One of two counts as a minority, or such a
+// service could never heal.
+func (v view) isInMinority() bool {
+	affected := 1
+	for _, p := range v.peers {
+		if v.doubt(p).Faults != 0 || strings.HasPrefix(p.Health, string(Unhealthy)) {
+			affected++
+		}
+	}
+	return affected == 1 || 2*affected < 1+len(v.peers)
+}
+
+// leftPeers returns the faults that may have left a peer together with its tenants.
+func (v view) leftPeers() (left Faults) {
+	for _, p := range v.peers {
+		left |= (p.Probation | p.Followed) &^ p.Faults
+	}
+	return left
+}
+
 // hasHealthyPeer reports whether the service can do without a replica that is on probation.
 func (v view) hasHealthyPeer() bool {
-	return slices.ContainsFunc(v.peers, func(p Peer) bool { return p.Health == string(Healthy) && !p.Probation })
+	return slices.ContainsFunc(v.peers, func(p Peer) bool { return p.Health == string(Healthy) && p.Probation == 0 })
 }
 
 func (v view) report(last Report, d Decision) Report {
 	r := v.self.Report
 	r.Health = d.String()
 	r.Probation = d.probation.active()
-	for i, left := range d.doubtLeft {
-		if left > 0 {
-			r.Doubtful |= 1 << i
-		}
-	}
 	if r.Faults.Has(Silence) {
 		r.Doubtful |= Application
 	}
