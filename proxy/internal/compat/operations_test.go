@@ -208,7 +208,7 @@ func TestOperationsPage(t *testing.T) {
 
 	p.addNote(odd, "c")
 	p.stop()
-	require.Contains(t, o.do("Move from a directory to a bucket"), "has no other data")
+	require.Contains(t, o.do("Move the store"), "has no other data")
 	bucket := "s3://" + s3.Bucket + "/notes"
 	p = serve(bucket)
 	p.addNote(odd, "d")
