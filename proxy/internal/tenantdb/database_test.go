@@ -167,6 +167,29 @@ func testSpaceFollowsTheDatabase(t *testing.T) {
 	require.Equal(t, "a"+strings.Repeat("b", 33), r.start(acme).notes())
 }
 
+// Each command rewrites the whole database, and no proxy writes to the tenant.
+func TestEditKeepsTheChainWithinTwiceTheDatabase(t *testing.T) {
+	const size = 1500 << 10
+	s := newService(t)
+	r := s.replica()
+	r.start(acme).write("a").grow(size).stop()
+	for range 4 {
+		edit, err := r.config.Store.BeginEdit(t.Context(), s.acquire(acme))
+		require.NoError(t, err)
+		command := connect(t, edit.Path())
+		command.exec("DELETE FROM large; INSERT INTO large VALUES (randomblob(?))", size)
+		command.commit("b")
+		_, err = edit.Store(t.Context())
+		require.NoError(t, err)
+		edit.Close()
+
+		tenants, err := r.config.Store.survey(t.Context())
+		require.NoError(t, err)
+		require.Less(t, tenants[acme].bytes, int64(2*size+1<<20))
+	}
+	require.Equal(t, "abbbb", r.start(acme).notes())
+}
+
 // Two clients send requests of 100 kB each, to an application without a busy timeout. None may fail, and the WAL must
 // stay small.
 func TestCheckpointsLimitTheWALAndNeverBlockARequest(t *testing.T) {

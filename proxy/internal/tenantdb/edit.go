@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"os"
+	"slices"
 
 	"golang.org/x/sync/errgroup"
 
@@ -87,17 +88,32 @@ func (e *Edit) Store(ctx context.Context) (changed bool, err error) {
 		return false, err
 	}
 	origin := f.Base
-	if absorbed := catalog.Absorbed(e.chain, f); len(absorbed) > 0 {
-		f, err = e.copy.Merge(ctx, append(absorbed, f))
-		if err != nil {
-			return false, err
-		}
+	f, err = e.compact(ctx, f)
+	if err != nil {
+		return false, err
 	}
 	ctx = objects.WithRetryLimit(ctx, DefaultTimeout)
 	if err := e.tenant.putMarker(ctx, e.tenant.marker(e.held, origin)); err != nil {
 		return false, err
 	}
 	return true, e.tenant.putOnlyFile(ctx, e.held, f, e.copy.FilePath(f))
+}
+
+// compact merges f with the files that a proxy would merge it with, during its upload or afterward.
+func (e *Edit) compact(ctx context.Context, f catalog.File) (catalog.File, error) {
+	state, err := e.copy.State()
+	if err != nil {
+		return f, err
+	}
+	// A snapshot that takes the place of an upload never has an exact spare, so it is no use to ask for one.
+	owner := catalog.Owner{Epoch: f.Version.Epoch, DatabaseBytes: state.DatabaseBytes(), Now: e.tenant.store.bound.clock.Wall()}
+	if inputs := catalog.Compaction(append(slices.Clone(e.chain), f), owner); inputs != nil {
+		return e.copy.Merge(ctx, inputs)
+	}
+	if absorbed := catalog.Absorbed(e.chain, f); len(absorbed) > 0 {
+		return e.copy.Merge(ctx, append(absorbed, f))
+	}
+	return f, nil
 }
 
 // HasChanges reports whether [Edit.Store] would have anything to store.
