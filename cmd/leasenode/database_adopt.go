@@ -28,7 +28,8 @@ The command says what it will change, and asks for confirmation. It then deposes
 that use this store with another cluster, or this cluster with another store. Once it has
 returned, they acknowledge no more writes, and exit. That takes about ten seconds.
 
-It deletes no data, and is safe to retry. If it is interrupted, no proxy starts until you do.`,
+It fails if the former store has gained data meanwhile, which you can then copy. It deletes
+no data, and is safe to retry. If it fails or is interrupted, no proxy starts until you do.`,
 		Example: `  leasenode database adopt notes --sqlite s3://bucket/notes`,
 		Args:    arguments{what: "SERVICE", min: 1, max: 1}.check,
 	}

@@ -63,8 +63,9 @@ type Adoption struct {
 }
 
 // Adopt binds the store and the cluster to each other, in place of their former bindings. It writes nothing unless
-// confirm returns nil. When it returns nil, no proxy of a former binding acknowledges another write. After an error,
-// neither binding may be valid, and it is safe to retry.
+// confirm returns nil. When it returns nil, no proxy of a former binding acknowledges another write, and a former store
+// that was read has more data only for [Adoption.Behind]. After an error, neither binding may be valid, and it is safe
+// to retry.
 func (s *Store) Adopt(ctx context.Context, cluster Administrator, confirm func(Adoption) error) (Adoption, error) {
 	ctx = objects.WithRetryLimit(ctx, DefaultTimeout)
 	planned, err := s.readPairing(ctx, cluster)
@@ -92,8 +93,36 @@ func (s *Store) Adopt(ctx context.Context, cluster Administrator, confirm func(A
 		if err := s.depose(ctx, cluster, p); err != nil {
 			return err
 		}
-		return s.rebind(ctx, cluster, p, lock)
+		tenants, err := s.survey(ctx)
+		if err != nil {
+			return err
+		}
+		if err := s.compareAgain(ctx, adoption, tenants); err != nil {
+			return err
+		}
+		return s.rebind(ctx, cluster, p, lock, tenants)
 	})
+}
+
+// compareAgain fails if the adoption would leave behind the data of a tenant that was not in its plan. The former
+// proxies can write until they are deposed.
+func (s *Store) compareAgain(ctx context.Context, planned Adoption, tenants map[string]stored) error {
+	if !planned.FormerStoreRead {
+		return nil
+	}
+	const state = "its proxies have stopped, and none starts until an adoption succeeds"
+	behind, ok := s.findBehind(ctx, planned.FormerStore, tenants)
+	if !ok {
+		return fmt.Errorf("cannot read %s to compare it again; %s: run the command again", planned.FormerStore, state)
+	}
+	confirmed := slices.Sorted(slices.Values(planned.Behind))
+	for _, key := range behind {
+		if _, found := slices.BinarySearch(confirmed, key); !found {
+			return fmt.Errorf("%s has gained data meanwhile, at least for %s; %s: "+
+				"to keep that data, copy the store again before you repeat the command", planned.FormerStore, key, state)
+		}
+	}
+	return nil
 }
 
 // stored summarizes the objects of a tenant.
@@ -286,11 +315,9 @@ func awaitEnd(ctx context.Context, cluster Cluster, r lease.Record) error {
 }
 
 // rebind writes the new binding.
-func (s *Store) rebind(ctx context.Context, cluster Administrator, p pairing, lock *holder.Lease) error {
-	tenants, err := s.survey(ctx)
-	if err != nil {
-		return err
-	}
+func (s *Store) rebind(ctx context.Context, cluster Administrator, p pairing, lock *holder.Lease,
+	tenants map[string]stored,
+) error {
 	next := binding{
 		Store: p.manifest.Store, Location: p.location, Cluster: p.cluster,
 		Generation: p.nextGeneration(tenants), Serial: lock.Epoch(),

@@ -207,6 +207,42 @@ func TestAdoptionOfACopyDeposesTheOwnersOnTheOriginal(t *testing.T) {
 	})
 }
 
+// The former store changes while the command waits for its confirmation.
+func TestAdoptionComparesTheStoresAgainAfterDeposing(t *testing.T) {
+	for wantErr, change := range map[string]func(*service) (undo func()){
+		"has gained data meanwhile, at least for " + acme: func(*service) func() { return func() {} },
+		"cannot read": (*service).unmount,
+	} {
+		bubble.Test(t, func(t *testing.T) {
+			s := newSerialService(t)
+			o := s.replica().start(acme).write("a")
+			moved := Location{t.TempDir(), "notes"}
+			require.NoError(t, os.CopyFS(moved.URL, os.DirFS(s.dir)))
+
+			var undo func()
+			_, err := s.store(moved).Adopt(t.Context(), administrator{s.cluster, func() {}}, func(a Adoption) error {
+				require.Empty(t, a.Behind)
+				o.write("b")
+				undo = change(s)
+				return nil
+			})
+			require.ErrorContains(t, err, wantErr)
+			undo()
+			require.ErrorContains(t, s.bind(s.store(moved)), "has not finished")
+			require.ErrorContains(t, s.bind(s.store(Location{s.dir, "notes"})), "has not finished")
+
+			repeated, _ := s.store(moved).Adopt(t.Context(), administrator{Memory: s.cluster}, func(Adoption) error { return errCrashed })
+			require.Equal(t, []string{acme}, repeated.Behind, "a repetition without a new copy warns")
+
+			require.NoError(t, os.RemoveAll(moved.URL))
+			require.NoError(t, os.CopyFS(moved.URL, os.DirFS(s.dir)))
+			require.NoError(t, s.adopt(s.store(moved)))
+			s.dir = moved.URL
+			require.Equal(t, "ab", s.replica().start(acme).notes())
+		})
+	}
+}
+
 func TestAdoptionNamesTheTenantsOfAnUnfinishedCopy(t *testing.T) {
 	s := newService(t)
 	r := s.replica()
