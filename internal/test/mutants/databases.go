@@ -68,11 +68,11 @@ func databases() []Mutant {
 		},
 		{
 			Name: "database-first-upload-without-the-lease",
-			Rule: "a new tenant's first file follows only if the lease is held after its marker",
+			Rule: "a new tenant's first file follows only if the lease still runs after its marker",
 			Edits: []Edit{{
 				File: tenantdb + "/upload.go",
 				Old:  "d.lease.AwaitHeld(d.usable)",
-				New:  "d.usable.Err()",
+				New:  "error(nil)",
 			}},
 			Package: pkg,
 			Test:    "TestFirstUploadOfANewTenantIsNeverLate",

@@ -46,6 +46,8 @@ func controls() []control {
 				{File: "proxy/output.go", Old: "return e.checkOwnership()", New: "return nil"},
 				// The loss of the lease also cancels e.ctx, which would stop the response even without the check.
 				{File: "proxy/output.go", Old: "barrier.Wait(e.ctx)", New: "barrier.Wait(context.Background())"},
+				// And it ends an upload that has stalled.
+				{File: tenantdb + "upload.go", Old: "d.lease.AwaitHeld(d.usable)", New: "error(nil)"},
 			},
 		}},
 		{faults: "store-late,store-late-paused", Mutant: mutants.Mutant{

@@ -4,17 +4,22 @@ package tenantdb
 
 import (
 	"context"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
 
@@ -61,6 +66,80 @@ func TestFormerOwnerCannotOverwriteItsSuccessor(t *testing.T) {
 	former.write("y", "z")
 	require.NoError(t, former.Close(t.Context()))
 	require.Equal(t, "ab", s.replica().start(acme).notes())
+}
+
+// evictingCluster rejects the renewals of a lease as it would after an eviction.
+type evictingCluster struct{ *leasetest.Memory }
+
+func (c evictingCluster) Renew(ctx context.Context, req lease.RenewRequest) (lease.Result, error) {
+	current, _ := c.Get(ctx, lease.GetRequest{Key: req.Key})
+	current.Record.Evicted = true
+	return lease.Result{}, &lease.LostError{Record: current.Record, Remaining: current.Remaining}
+}
+
+// failingStore fails the uploads of files while down is set.
+type failingStore struct {
+	objects.Store
+	down *atomic.Bool
+}
+
+func (s failingStore) Put(ctx context.Context, name string, content *io.SectionReader) error {
+	_, err := objects.Retry(ctx, 0, func(ctx context.Context, _ func()) (any, error) {
+		if s.down.Load() && strings.Contains(name, pages) {
+			return nil, objects.ErrUnavailable
+		}
+		return nil, s.Store.Put(ctx, name, content)
+	})
+	return err
+}
+
+// The lease is fenced after 8 s, and expires after 10 s, unless it is renewed. A job commits, and nobody else takes the key.
+func TestUploadBeginsOnlyWhileTheLeaseRuns(t *testing.T) {
+	const ms = time.Millisecond
+	for name, test := range map[string]struct {
+		renewAt, commitAt time.Duration
+		storeDownUntil    time.Duration
+		evicted           bool
+		want              string
+	}{
+		"fenced and resumed":   {commitAt: 8500 * ms, renewAt: 9500 * ms, want: "ab"},
+		"expired":              {commitAt: 11000 * ms, renewAt: 13000 * ms, want: "a"},
+		"expired during retry": {commitAt: 1000 * ms, storeDownUntil: 11000 * ms, renewAt: 13000 * ms, want: "a"},
+		"evicted":              {evicted: true, renewAt: 1000 * ms, commitAt: 3000 * ms, want: "ab"},
+		"evicted and expired":  {evicted: true, renewAt: 1000 * ms, commitAt: 11000 * ms, want: "a"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
+				s := newSerialService(t)
+				var down atomic.Bool
+				r := s.replica(func(c *Config) { c.Store.objects.Store = failingStore{c.Store.objects.Store, &down} })
+				var cluster lease.Store = s.cluster
+				if test.evicted {
+					cluster = evictingCluster{s.cluster}
+				}
+				h, err := holder.New(cluster, holder.Config{
+					TTL: 10 * time.Second, Margin: 2 * time.Second, Renewal: holder.Manual, Clock: s.clock, Logger: r.config.Log,
+				})
+				require.NoError(t, err)
+				defer h.Close()
+				held, err := h.Acquire(t.Context(), acme)
+				require.NoError(t, err)
+				d, err := r.Open(t.Context(), held)
+				require.NoError(t, err)
+				o := owner{d, connect(t, d.Path())}.write("a")
+
+				down.Store(true)
+				time.AfterFunc(test.storeDownUntil, func() { down.Store(false) })
+				time.AfterFunc(test.renewAt, func() { _ = held.Renew(t.Context()) })
+				time.Sleep(test.commitAt)
+				o.commit("b")
+				err = o.Barrier().Wait(t.Context())
+				require.Equal(t, test.want == "ab", err == nil, err)
+				require.NoError(t, o.Close(t.Context()))
+				require.Equal(t, test.want, r.start(acme).notes())
+			})
+		})
+	}
 }
 
 // The former owner's clock has stopped, so only the store shows that it has a successor.

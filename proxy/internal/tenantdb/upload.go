@@ -13,6 +13,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/local"
@@ -117,13 +118,10 @@ func (d *Database) storeCaptured(f catalog.File) error {
 // storeFirstSnapshot stores the first file of a new database, and its index entry.
 //
 // An owner that finds no object stores no marker, so it could not exclude this upload if that is late. Therefore the
-// marker comes first, and the upload follows only if the lease is still held: every later owner then finds an object.
-// That applies even if this owner has found a marker, which may itself have been late.
+// marker comes first. The upload, like any other, follows only if the lease still runs: every later owner then finds an
+// object. That applies even if this owner has found a marker, which may itself have been late.
 func (d *Database) storeFirstSnapshot(f catalog.File) error {
 	if err := d.retry(d.markHead); err != nil {
-		return err
-	}
-	if err := d.lease.AwaitHeld(d.usable); err != nil {
 		return err
 	}
 	var requests errgroup.Group
@@ -212,15 +210,19 @@ func (d *Database) mark(ctx context.Context, marker catalog.Marker) error {
 	return nil
 }
 
-// retry sends a request to the store for as long as the database is usable. It repeats it even after a permanent error,
-// because an operator may repair the credentials or the mount, and the commits exist only here. Every attempt writes
-// the same content to the same name, so an earlier attempt that arrives late changes nothing.
+// retry sends a request to the store for as long as the database is usable and its lease runs. It repeats it even after
+// a permanent error, because an operator may repair the credentials or the mount, and the commits exist only here. Every
+// attempt writes the same content to the same name, so an earlier attempt that arrives late changes nothing.
 func (d *Database) retry(put func(context.Context) error) error {
+	if err := d.awaitLease(); err != nil {
+		return err
+	}
 	warnings := rate.Sometimes{Interval: warningInterval}
 	var failures atomic.Int64
 	report := func(err error) {
 		failures.Add(1)
 		d.reportFailure(err, &warnings)
+		_ = d.awaitLease() // before the next attempt; an error ends ctx
 	}
 	ctx := objects.WithRetryObserver(d.usable, report)
 	for err := put(ctx); err != nil; err = put(ctx) {
@@ -236,6 +238,31 @@ func (d *Database) retry(put func(context.Context) error) error {
 		d.log.Info("uploads of the database have resumed", "failed_attempts", failures.Load())
 	}
 	return nil
+}
+
+// awaitLease returns nil if the lease still runs. It waits for a fenced one that may resume, and otherwise fails the
+// database: no response could acknowledge an upload, whose file could become a stray, and keep its whole chain stored.
+func (d *Database) awaitLease() error {
+	fence := d.lease.AwaitHeld(d.usable)
+	if fence == nil || d.leaseBlocksKey() {
+		return nil
+	}
+	if d.usable.Err() == nil {
+		d.log.Warn("discarding any commits that are not stored yet, because the lease has ended", "error", fence)
+	}
+	d.fail(fence)
+	return fence
+}
+
+// leaseBlocksKey reports whether the cluster confirms that a lease which is not held has not ended, as after an eviction.
+func (d *Database) leaseBlocksKey() bool {
+	if d.lease.Ended() {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(d.usable, d.manager.config.Timeout)
+	defer cancel()
+	current, err := d.manager.cluster().Get(ctx, lease.GetRequest{Key: d.lease.Key()})
+	return err == nil && current.Record.Epoch == d.lease.Epoch() && current.Remaining > 0
 }
 
 // reportFailure counts err, and logs it if the caller's limit on warnings allows.

@@ -1,3 +1,5 @@
+//go:build unix
+
 package tenantdb
 
 import (
@@ -20,6 +22,7 @@ func TestUploadLogsAnOutageOnceAMinuteAndItsEnd(t *testing.T) {
 		var log logtest.Buffer
 		d := &Database{
 			manager: &Manager{config: Config{Metrics: NewMetrics(nil)}},
+			lease:   newSerialService(t).acquire(acme),
 			usable:  t.Context(),
 			log:     slog.New(slog.NewTextHandler(&log, nil)),
 		}
