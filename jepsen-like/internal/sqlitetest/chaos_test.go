@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -21,7 +22,7 @@ import (
 const root = "../../.."
 
 var (
-	seeds = flag.Int("seeds", 0, "how many seeds to run for each example and store; 0 skips the test")
+	seeds = flag.Int("seeds", 0, "how many seeds to run for each application and store; 0 skips the test")
 	first = flag.Int("first", 1, "the first seed")
 )
 
@@ -31,7 +32,10 @@ const (
 	exitViolation = 1
 )
 
-// The example applications must lose no data, on either store. To show that the harness would notice a loss,
+// mixedApp makes the kinds of write that the examples do not.
+const mixedApp = "jepsen-like/internal/sqlitetest/testdata/mixed.py"
+
+// The applications must lose no data, on either store. To show that the harness would notice a loss,
 // the test first runs the controls: proxies that were built without one safety rule, and must fail.
 func TestSQLiteChaos(t *testing.T) {
 	if *seeds == 0 {
@@ -43,16 +47,17 @@ func TestSQLiteChaos(t *testing.T) {
 	require.NoError(t, err)
 	t.Cleanup(server.Stop)
 	h := harness{path: binaries.Chaosnode(t), leasenode: binaries.Leasenode(t), s3: server}
-	examples := map[string][]string{
+	applications := map[string][]string{
 		"node":   {"node", "examples/node/app.mjs"},
 		"python": {"python3", "examples/python/app.py"},
+		"mixed":  {"python3", mixedApp},
 	}
 
 	for _, c := range controls() {
 		t.Run("control-"+c.Name, func(t *testing.T) {
 			proxy := build(t, c.Mutant) // before any run starts, because the compiler would starve it
 			t.Parallel()
-			result := h.run(t, trial{proxy: proxy, application: examples["node"], store: "s3", faults: c.faults, seed: *first})
+			result := h.run(t, trial{proxy: proxy, application: applications["node"], store: "s3", faults: c.faults, seed: *first})
 			require.Equal(t, exitViolation, result.code, "the harness must notice a proxy without this rule: %s", c.Rule)
 			require.Regexp(t, `application lost \d+ of \d+ acknowledged writes`, result.output)
 		})
@@ -61,7 +66,7 @@ func TestSQLiteChaos(t *testing.T) {
 	for store, faults := range map[string]string{"dir": "lose-peer,lose-store", "s3": "lose-cluster,lose-store"} {
 		t.Run("containment-"+store, func(t *testing.T) {
 			t.Parallel()
-			result := h.run(t, trial{proxy: h.leasenode, application: examples["node"], store: store, faults: faults, seed: *first})
+			result := h.run(t, trial{proxy: h.leasenode, application: applications["node"], store: store, faults: faults, seed: *first})
 			require.Equal(t, exitPass, result.code, "exit code of the harness")
 			require.Regexp(t, `pass +containment +2 faults`, result.output)
 		})
@@ -73,15 +78,19 @@ func TestSQLiteChaos(t *testing.T) {
 		t.Cleanup(func() { c.check(t, store) }) // after the parallel subtests
 	}
 	for seed := *first; seed < *first+*seeds; seed++ {
-		for name, application := range examples {
+		for name, application := range applications {
 			for store, c := range covered {
 				t.Run(fmt.Sprintf("%s-%s-%d", name, store, seed), func(t *testing.T) {
 					t.Parallel()
 					result := h.run(t, trial{
 						proxy: proxy, application: application, store: store, faults: "owner", seed: seed,
 					})
-					c.add(t, result.dir)
+					logs := replicaLogs(t, result.dir)
+					c.add(logs)
 					require.Equal(t, exitPass, result.code, "exit code of the harness")
+					if name == "mixed" {
+						require.True(t, strings.Contains(logs, "has had every kind of write"), "no tenant has had every kind of write")
+					}
 				})
 			}
 		}
@@ -131,6 +140,9 @@ func (h harness) run(t *testing.T, tr trial) outcome {
 	if tr.proxy != h.leasenode { // with low thresholds, tenants also fall asleep before all their garbage is due
 		args = append(args, "--idle-timeout", "2s")
 	}
+	if slices.Contains(tr.application, mixedApp) { // only a start callback can choose the page size
+		args = append(args, "--callback", "/events")
+	}
 	cmd := exec.CommandContext(t.Context(), h.path, slices.Concat(args, []string{"--"}, tr.application)...)
 	cmd.Dir = root
 	cmd.Env = append(cmd.Environ(), h.s3.Env(h.s3.URL)...)
@@ -138,6 +150,18 @@ func (h harness) run(t *testing.T, tr trial) outcome {
 	require.NotNil(t, cmd.ProcessState, "start the harness: %v", err)
 	t.Logf("%s", output)
 	return outcome{code: cmd.ProcessState.ExitCode(), output: string(output), dir: dir}
+}
+
+// replicaLogs returns the logs of a trial's replicas.
+func replicaLogs(t *testing.T, dir string) (text string) {
+	paths, err := filepath.Glob(filepath.Join(dir, "holders", "*.log"))
+	require.NoError(t, err)
+	for _, path := range paths {
+		log, err := os.ReadFile(path)
+		require.NoError(t, err)
+		text += string(log)
+	}
+	return text
 }
 
 // runDir returns a directory in memory, so that trials do not wait for each other's fsync. If the

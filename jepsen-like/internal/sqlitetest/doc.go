@@ -1,7 +1,7 @@
 // Package sqlitetest runs the chaos harness against "leasenode proxy --sqlite". It has only tests,
 // which "make chaos-sqlite" runs. Start with TestSQLiteChaos.
 //
-// The Node.js and Python examples must pass on a directory and on SeaweedFS. Each control is a proxy
-// without one safety rule, and must lose data: that shows that the faults reach the rule. Both are built with
-// low thresholds, so that small databases are merged, cached and cleaned up too.
+// The Node.js and Python examples, and testdata/mixed.py, must pass on a directory and on SeaweedFS. Each control
+// is a proxy without one safety rule, and must lose data: that shows that the faults reach the rule. Both are built
+// with low thresholds, so that small databases are merged, cached and cleaned up too.
 package sqlitetest

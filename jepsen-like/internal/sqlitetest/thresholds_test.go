@@ -1,19 +1,16 @@
 package sqlitetest_test
 
 import (
-	"os"
-	"path/filepath"
 	"regexp"
 	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/mutants"
 )
 
-// A trial lasts minutes, and its databases have a few kilobytes. A released proxy would rarely merge them, and never
+// A trial lasts minutes, and most databases have a few kilobytes. A released proxy would rarely merge them, and never
 // cache them. So the trials use a proxy with lower thresholds, and its logs must show that each mechanism has run.
 
 // lowThresholds returns the edits for the proxy under test, and for the controls.
@@ -31,7 +28,12 @@ func lowThresholds() []mutants.Edit {
 		lower(compaction, "maxSnapshotAge", "7 * 24 * time.Hour", "40 * time.Second"),
 		lower(compaction, "maxAgeWithoutSpare", "time.Hour", "20 * time.Second"),
 		lower("internal/catalog/garbage.go", "maxMarkers", "2 * maxFiles", "4"),
-		lower("internal/local/restore.go", "partBytes", "2 << 20", "1 << 10"),
+		// Each file has up to four ranges, whatever its size.
+		{
+			File: tenantdb + "internal/local/restore.go",
+			Old:  "for offset := int64(0); offset < f.Size; offset += partBytes {",
+			New:  "for offset, partBytes := int64(0), min(partBytes, 1<<10+f.Size/4); offset < f.Size; offset += partBytes {",
+		},
 		lower("cache.go", "minCachedBytes", "256 << 10", "0"),
 		lower("tenant.go", "minGarbageMarkers", "16", "2"),
 		lower("maintenance.go", "deletionInterval", "10 * time.Second", "time.Second"),
@@ -76,21 +78,15 @@ type coverage struct {
 	counts map[mechanism]int // nil before the first trial
 }
 
-// add reads the logs of a trial's replicas.
-func (c *coverage) add(t *testing.T, dir string) {
-	logs, err := filepath.Glob(filepath.Join(dir, "holders", "*.log"))
-	require.NoError(t, err)
+// add counts the lines in the logs of a trial.
+func (c *coverage) add(logs string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.counts == nil {
 		c.counts = map[mechanism]int{}
 	}
-	for _, log := range logs {
-		text, err := os.ReadFile(log)
-		require.NoError(t, err)
-		for _, m := range mechanisms() {
-			c.counts[m] += len(regexp.MustCompile(m.pattern).FindAllIndex(text, -1))
-		}
+	for _, m := range mechanisms() {
+		c.counts[m] += len(regexp.MustCompile(m.pattern).FindAllStringIndex(logs, -1))
 	}
 }
 
