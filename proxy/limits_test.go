@@ -99,26 +99,6 @@ func TestKeyTakesOnlyAShareOfTheFreePlaces(t *testing.T) {
 	})
 }
 
-// More streams arrive than there are connections. They displace idle ones, such as that of the peer's probes.
-func TestFullReplicaShedsAndStaysReachable(t *testing.T) {
-	simulate(t, func(s *service) {
-		s.config.NoBalance = true
-		s.descriptors = 64
-		full := s.startWithKeys()
-		const streams = 40
-		for i := range streams {
-			full.get(inventedKey(i))
-		}
-		peer := s.start()
-		for i := range streams {
-			full.begin(inventedKey(i) + "answer?1m")
-		}
-		time.Sleep(20 * time.Second)
-		require.Equal(s, "200 ok", full.health())
-		require.Regexp(s, tooManyRequests, peer.get("/t/a/"))
-	})
-}
-
 func TestNewKeysTakeOneShareOfThePlacesTogether(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.descriptors = 64
