@@ -60,12 +60,14 @@ type Adoption struct {
 	// KeepsEpochs says that the cluster has granted the store's epochs, or is a later restore of the one that has.
 	// Otherwise the store begins a new generation.
 	KeepsEpochs bool `json:"keeps_epochs"`
+
+	formerHeads map[string]catalog.Version // of the tenants in Behind
 }
 
 // Adopt binds the store and the cluster to each other, in place of their former bindings. It writes nothing unless
-// confirm returns nil. When it returns nil, no proxy of a former binding acknowledges another write, and a former store
-// that was read has more data only for [Adoption.Behind]. After an error, neither binding may be valid, and it is safe
-// to retry.
+// confirm returns nil. When it returns nil, no proxy of a former binding acknowledges another write, and the cluster's
+// former store, if it was read, has no more data than was confirmed. After an error, neither binding may be valid, and
+// it is safe to retry.
 func (s *Store) Adopt(ctx context.Context, cluster Administrator, confirm func(Adoption) error) (Adoption, error) {
 	ctx = objects.WithRetryLimit(ctx, DefaultTimeout)
 	planned, err := s.readPairing(ctx, cluster)
@@ -97,17 +99,17 @@ func (s *Store) Adopt(ctx context.Context, cluster Administrator, confirm func(A
 		if err != nil {
 			return err
 		}
-		if err := s.compareAgain(ctx, adoption, tenants); err != nil {
+		if err := s.compareAgain(ctx, p, adoption, tenants); err != nil {
 			return err
 		}
 		return s.rebind(ctx, cluster, p, lock, tenants)
 	})
 }
 
-// compareAgain fails if the adoption would leave behind the data of a tenant that was not in its plan. The former
-// proxies can write until they are deposed.
-func (s *Store) compareAgain(ctx context.Context, planned Adoption, tenants map[string]stored) error {
-	if !planned.FormerStoreRead {
+// compareAgain fails if the adoption would leave behind data that was not in its plan, because the former proxies can
+// write until they are deposed. Those of another cluster on another store are not deposed, and keep their data.
+func (s *Store) compareAgain(ctx context.Context, p pairing, planned Adoption, tenants map[string]stored) error {
+	if !planned.FormerStoreRead || planned.FormerStore != p.record.Location {
 		return nil
 	}
 	const state = "its proxies have stopped, and none starts until an adoption succeeds"
@@ -115,9 +117,8 @@ func (s *Store) compareAgain(ctx context.Context, planned Adoption, tenants map[
 	if !ok {
 		return fmt.Errorf("cannot read %s to compare it again; %s: run the command again", planned.FormerStore, state)
 	}
-	confirmed := slices.Sorted(slices.Values(planned.Behind))
-	for _, key := range behind {
-		if _, found := slices.BinarySearch(confirmed, key); !found {
+	for key, head := range behind {
+		if confirmed, found := planned.formerHeads[key]; !found || head != confirmed {
 			return fmt.Errorf("%s has gained data meanwhile, at least for %s; %s: "+
 				"to keep that data, copy the store again before you repeat the command", planned.FormerStore, key, state)
 		}
@@ -200,7 +201,8 @@ func (s *Store) planAdoption(ctx context.Context, cluster Cluster, p pairing) (A
 		}
 	}
 	if a.FormerStore != "" {
-		a.Behind, a.FormerStoreRead = s.findBehind(ctx, a.FormerStore, tenants)
+		a.formerHeads, a.FormerStoreRead = s.findBehind(ctx, a.FormerStore, tenants)
+		a.Behind = slices.Sorted(maps.Keys(a.formerHeads))
 	}
 
 	err = s.listRecords(ctx, cluster, func(r lease.Result) {
@@ -216,8 +218,10 @@ func (s *Store) planAdoption(ctx context.Context, cluster Cluster, p pairing) (A
 	return a, err
 }
 
-// findBehind returns the tenants of which the store at another location has more data.
-func (s *Store) findBehind(ctx context.Context, location string, tenants map[string]stored) (behind []string, ok bool) {
+// findBehind returns the tenants of which the store at another location has more data, with their heads there.
+func (s *Store) findBehind(ctx context.Context, location string,
+	tenants map[string]stored,
+) (behind map[string]catalog.Version, ok bool) {
 	former, err := OpenStore(ctx, Location{URL: location, Service: s.service})
 	if err != nil {
 		return nil, false
@@ -227,9 +231,10 @@ func (s *Store) findBehind(ctx context.Context, location string, tenants map[str
 	if _, err := former.readManifest(ctx); err != nil {
 		return nil, false
 	}
+	behind = map[string]catalog.Version{}
 	err = former.listTenants(ctx, Floors{}, func(t tenant, l listing) {
 		if tenants[t.key].isBehind(summarize(l)) {
-			behind = append(behind, t.key)
+			behind[t.key] = l.Head()
 		}
 	})
 	return behind, err == nil

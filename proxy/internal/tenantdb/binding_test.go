@@ -243,6 +243,40 @@ func TestAdoptionComparesTheStoresAgainAfterDeposing(t *testing.T) {
 	}
 }
 
+func TestAdoptionNoticesNewDataOfATenantThatWasAlreadyBehind(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		s := newSerialService(t)
+		o := s.replica().start(acme).write("a")
+		moved := Location{t.TempDir(), "notes"}
+		require.NoError(t, os.CopyFS(moved.URL, os.DirFS(s.dir)))
+		o.write("b")
+		_, err := s.store(moved).Adopt(t.Context(), administrator{s.cluster, func() {}}, func(a Adoption) error {
+			require.Equal(t, []string{acme}, a.Behind)
+			o.write("c")
+			return nil
+		})
+		require.ErrorContains(t, err, "has gained data meanwhile")
+		require.NoError(t, s.adopt(s.store(moved)), "the loss is now confirmed")
+	})
+}
+
+// As for a rehearsal of a recovery.
+func TestAdoptionOfACopyByAnotherClusterIgnoresWritesToTheOriginal(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		s := newSerialService(t)
+		o := s.replica().start(acme).write("a")
+		copied := Location{t.TempDir(), "notes"}
+		require.NoError(t, os.CopyFS(copied.URL, os.DirFS(s.dir)))
+		_, err := s.store(copied).Adopt(t.Context(), administrator{leasetest.NewMemory(s.clock), func() {}},
+			func(Adoption) error {
+				o.write("b")
+				return nil
+			})
+		require.NoError(t, err)
+		require.Equal(t, "abc", o.write("c").notes())
+	})
+}
+
 func TestAdoptionNamesTheTenantsOfAnUnfinishedCopy(t *testing.T) {
 	s := newService(t)
 	r := s.replica()
