@@ -379,6 +379,22 @@ func TestFaultThatHasFollowedItsTenantMovesNoOthers(t *testing.T) {
 	})
 }
 
+// Both replicas are broken, so one waits. The repair of the other does not make its fault one that has followed.
+func TestOldFaultHealsWhenAPeerRecovers(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.config.Health = "/health"
+		first, second, _ := s.start(), s.start(), s.start()
+		first.handle("health", respond500)
+		time.Sleep(2 * s.config.HangTimeout)
+		second.handle("health", respond500)
+		time.Sleep(2 * s.config.HangTimeout)
+		require.True(s, second.ready())
+		first.handlers.Clear()
+		time.Sleep(time.Minute)
+		require.False(s, second.ready())
+	})
+}
+
 // One of two is the smallest group that can step aside.
 func TestOnlyAMinorityStepsAsideForItsApplication(t *testing.T) {
 	for replicas, minority := range map[int]int{2: 1, 4: 1, 5: 2} {

@@ -15,6 +15,7 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/proxy/internal/core"
 	"github.com/leasenode/leasenode/proxy/internal/health"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
 // This file gathers the input of [health.Decide], and acts on its verdict.
@@ -116,11 +117,15 @@ func (p *proxy) observeLocked(inst *instance) (in health.Input, cause error) {
 	if state.Health() == core.Failing {
 		note(health.Application, errUnhealthy)
 	}
-	note(health.Disk, h.disk.fault(p.now()))
+	diskErr := h.disk.fault(p.now())
+	note(health.Disk, diskErr)
 	note(health.Store, h.store.fault(p.now()))
 	note(health.Cluster, membership.Err)
 	if h.store.isSlow(p.now()) {
-		in.Slow = health.Store
+		in.Slow |= health.Store
+	}
+	if h.disk.isSlow(p.now()) || tenantdb.IsDiskFull(diskErr) {
+		in.Slow |= health.Disk
 	}
 
 	switch {

@@ -154,7 +154,7 @@ func (s *loadRun) overloadLoop(ctx context.Context, r *notesReplica) {
 		case "check":
 			r.appFault.begin(overload, false)
 		case "disk":
-			r.disk.begin(overload, false)
+			r.disk.full.begin(overload, false)
 		case "store":
 			r.objects.inject("", func(_ context.Context, call storeCall) error {
 				sleep(overload, s.latency)

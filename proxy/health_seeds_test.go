@@ -140,8 +140,7 @@ func (s *healthRun) all() []*notesReplica {
 
 // stays reports whether the fault is one for which nobody steps aside, because too many replicas have it.
 func (s *healthRun) stays() bool {
-	mayBeLoad := s.fault.reason == "application" || s.fault.reason == "disk"
-	return s.shared() || (mayBeLoad && s.broken > 1)
+	return s.shared() || (s.fault.reason == "application" && s.broken > 1)
 }
 
 func (s *healthRun) run(service *notesService) {
@@ -198,8 +197,8 @@ func (s *healthRun) failOnce() {
 	}
 	time.Sleep(recoveryTime - time.Second)
 	first.Wait()
-	if s.fault.reason == "store" && s.kind == "hang" && s.broken == 2 {
-		time.Sleep(s.config.SQLiteTimeout) // until then, the store may only be slow
+	if isStorage := s.fault.reason == "store" || s.fault.reason == "disk"; isStorage && s.kind == "hang" && s.broken == 2 {
+		time.Sleep(s.config.SQLiteTimeout) // until then, it may only be slow
 	}
 	for i, r := range s.replicas {
 		switch {

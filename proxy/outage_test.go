@@ -99,6 +99,7 @@ func (c *faultyConn) Close() error {
 // faultyDisk implements [tenantdb.Disk]. The application consults it too, before it writes.
 type faultyDisk struct {
 	outage
+	full  outage // unlike limit, it blames no database
 	limit atomic.Pointer[diskLimit]
 }
 
@@ -108,7 +109,7 @@ type diskLimit struct {
 }
 
 func (d *faultyDisk) check(ctx context.Context) error {
-	if free, _ := d.Space(""); free == 0 {
+	if free, _ := d.Space(""); free == 0 || d.full.pass(ctx) != nil {
 		return syscall.ENOSPC
 	}
 	return d.pass(ctx)

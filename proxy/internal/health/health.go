@@ -56,7 +56,7 @@ const (
 	// Work is what the application needs for a request that has reached it.
 	Work = Application | Store | Disk
 	// overload has the faults that load could cause, besides those of [Input.Slow].
-	overload = Silence | Application | Disk
+	overload = Silence | Application
 )
 
 // Has reports whether f has any of the given faults.
@@ -116,7 +116,7 @@ type Input struct {
 	Serving  bool // the application has started, and has not ended
 	Stopping bool
 	Faults   Faults
-	// Slow names the dependencies that have not failed, but are overdue, or take most of Patience to work.
+	// Slow names the dependencies that have not failed, but are full or overdue, or take most of Patience to work.
 	Slow Faults
 	// HangTimeout is how long an application that fails its check keeps its tenants.
 	HangTimeout time.Duration
@@ -183,11 +183,14 @@ func Decide(last Decision, in Input) Decision {
 
 	var d Decision
 	faults := v.faults()
-	var lasting, recent Faults
+	var lasting, old, recent Faults
 	for i := range d.faultFor {
 		d.faultFor[i] = heldFor(faults.Has(1<<i), last.faultFor[i])
 		if d.faultFor[i] >= Patience {
 			lasting |= 1 << i
+		}
+		if d.faultFor[i] >= 2*Patience {
+			old |= 1 << i
 		}
 		d.doubtLeft[i] = max(0, last.doubtLeft[i]-in.Elapsed)
 		if ((faults | in.Slow) & Work).Has(1 << i) {
@@ -198,7 +201,8 @@ func Decide(last Decision, in Input) Decision {
 		}
 	}
 	v.self.Doubtful = recent
-	v.self.Followed = (last.Report.Followed | v.leftPeers()) & recent
+	arrived := v.leftPeers() &^ old // a fault that was here long before has not come from a peer
+	v.self.Followed = (last.Report.Followed | arrived) & recent
 
 	// A replica that has already taken a step does not take it back because a peer fails too.
 	mayBeLoad := faults&^(overload|in.Slow) == 0

@@ -40,7 +40,8 @@ func (realDisk) Space(dir string) (int64, int64)          { return local.Space(d
 
 var errFillsDisk = errors.New("the database has filled the disk of TMPDIR")
 
-func isDiskFull(err error) bool {
+// IsDiskFull reports whether err says that a disk or a quota has no space left.
+func IsDiskFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }
 
@@ -48,10 +49,10 @@ func isDiskFull(err error) bool {
 func (m *Manager) CheckDisk(ctx context.Context) error {
 	m.trimCache(0)
 	err := m.writeScratchFile()
-	if isDiskFull(err) && m.emptyCache() {
+	if IsDiskFull(err) && m.emptyCache() {
 		err = m.writeScratchFile()
 	}
-	if !isDiskFull(err) {
+	if !IsDiskFull(err) {
 		return err
 	}
 	culprit := m.findCulprit()
@@ -136,7 +137,7 @@ func (m *Manager) checkRoom(key string) error {
 
 // explainFullDisk turns the error of a restore that did not fit into a [*lease.ExhaustedError].
 func (m *Manager) explainFullDisk(key string, err error) error {
-	if !isDiskFull(err) {
+	if !IsDiskFull(err) {
 		return err
 	}
 	free, _ := m.config.Disk.Space(m.config.TempDir)

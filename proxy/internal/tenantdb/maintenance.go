@@ -91,7 +91,7 @@ func (d *Database) compact() error {
 	case err == nil:
 		d.log.Debug("merged files of the database", "files", len(inputs), "snapshot", inputs[0].IsSnapshot())
 		wakeup.Signal(d.maintenanceDue) // uploads during the merge may have made another one due
-	case isDiskFull(err):
+	case IsDiskFull(err):
 		d.manager.emptyCache()
 	default:
 		d.fail(err)

@@ -117,7 +117,7 @@ func (m *Manager) restore(ctx context.Context, d *Database, a acceptance) error 
 	r := restorer{tenant: d.tenant, dir: dir, present: entry.moveTo(dir)}
 	download := func() error { return d.download(ctx, &r, a) }
 	err = withRelisting(download)
-	if isDiskFull(err) && m.emptyCache() {
+	if IsDiskFull(err) && m.emptyCache() {
 		err = withRelisting(download)
 	}
 	// If the lease was lost, the next owner may have deleted files that this restore needed. That looks like
