@@ -106,7 +106,11 @@ func (e *Edit) compact(ctx context.Context, f catalog.File) (catalog.File, error
 		return f, err
 	}
 	// A snapshot that takes the place of an upload never has an exact spare, so it is no use to ask for one.
-	owner := catalog.Owner{Epoch: f.Version.Epoch, DatabaseBytes: state.DatabaseBytes(), Now: e.tenant.store.bound.clock.Wall()}
+	owner := catalog.Owner{
+		Epoch:         f.Version.Epoch,
+		DatabaseBytes: state.DatabaseBytes(),
+		Now:           e.tenant.store.bound.clock.Wall(),
+	}
 	if inputs := catalog.Compaction(append(slices.Clone(e.chain), f), owner); inputs != nil {
 		return e.copy.Merge(ctx, inputs)
 	}
