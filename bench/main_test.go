@@ -84,6 +84,24 @@ func TestTargetsFailRunOnlyWithCheck(t *testing.T) {
 	}
 }
 
+// lossySuite reports a lost lease.
+type lossySuite struct{ fakeSuite }
+
+func (lossySuite) Run(context.Context, suite.Options) (*report.Report, error) {
+	return &report.Report{}, errors.New("a lease was lost")
+}
+
+func TestErrorWithAReportFailsRunWithoutCheck(t *testing.T) {
+	t.Chdir(t.TempDir())
+	c, err := parse(lossySuite{}, []string{"fake"}, io.Discard)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := c.run(t.Context(), io.Discard); err == nil {
+		t.Error("run() succeeded")
+	}
+}
+
 // membersIn counts the processes with dir in their command line.
 func membersIn(t *testing.T, dir string) (n int) {
 	t.Helper()

@@ -49,8 +49,8 @@ func usageSample(cpu time.Duration, written int64) sample {
 	return sample{nodes: [nodes]proc.Usage{{CPU: cpu}, {Written: written}}}
 }
 
-// The report has a table that compares the measurements with the benchmark's targets, such as "at most half the CPU of
-// etcd". Each case makes up results, and expects a row of that table. A missed target must also fail the check.
+// The report has a table that compares the measurements with the benchmark's targets, such as a limit on
+// memory. Each case makes up results, and expects a row of that table. A missed target must also fail the check.
 // small, padded, large and the like are the names of scenarios.
 func TestTargets(t *testing.T) {
 	const ttl = 10 * time.Second
@@ -61,13 +61,13 @@ func TestTargets(t *testing.T) {
 		results results
 		want    string // part of a table row, which ends with "measured | target | result"
 	}{
-		"half the CPU of etcd": {
-			results: results{oneCore, resultOf(small, etcdPerKey, usageSample(2*time.Second, 0))},
-			want:    "0.500 | ≤ 0.5 | met",
+		"a ratio to etcd has no target": {
+			results: results{oneCore, resultOf(small, etcdPerKey, usageSample(time.Second/2, 0)), resultOf(deadHolder, leasenode, sample{})},
+			want:    "per key | 2 |  |  |",
 		},
-		"no run of etcd to compare with": {
-			results: results{oneCore, resultOf(deadHolder, leasenode, sample{})},
-			want:    "≤ 0.5 | not measured",
+		"no trial to compare with": {
+			results: results{resultOf(padded, leasenode, sample{}), resultOf(deadHolder, leasenode, sample{})},
+			want:    "≤ 1.3 | not measured",
 		},
 		"attributes double the CPU": {
 			results: results{oneCore, resultOf(padded, leasenode, usageSample(2*time.Second, 0))},
@@ -86,7 +86,7 @@ func TestTargets(t *testing.T) {
 			want:    "1 | ≤ 0 | **missed",
 		},
 		"the load generator was short of CPU": {
-			results: results{oneCore, resultOf(small, etcdPerKey, usageSample(2*time.Second, 0)), void},
+			results: results{resultOf(deadHolder, leasenode, sample{}), void},
 			want:    "void: the load generator was short of CPU, with a lag of 1000 ms (limit: 0 ms) | ≤ 0 | not measured",
 		},
 		"no rejection under overload": {
@@ -109,6 +109,18 @@ func TestTargets(t *testing.T) {
 		wantErr := strings.Contains(c.want, "missed")
 		if err := evaluated.Check(); (err != nil) != wantErr {
 			t.Errorf("%s: Check() = %v, want an error: %v", name, err, wantErr)
+		}
+	}
+}
+
+func TestLostLeaseFailsRun(t *testing.T) {
+	for _, c := range []struct {
+		scenario, system string
+		wantErr          bool
+	}{{small, leasenode, true}, {overload, leasenode, true}, {outage, leasenode, false}, {small, etcdPerKey, false}} {
+		_, err := new(Suite).report(nil, results{resultOf(c.scenario, c.system, sample{fences: 1})})
+		if (err != nil) != c.wantErr {
+			t.Errorf("%s, %s: report() = %v, want an error: %v", c.scenario, c.system, err, c.wantErr)
 		}
 	}
 }

@@ -64,7 +64,8 @@ The overload trial first finds the cluster's capacity. It is reached when, for t
 held leases grow by under 2 %. Then the window starts. Lost leases and rejections are totals since the trial began.`}
 )
 
-// report renders the results. The error lists the searches and trials that could not start.
+// report renders the results. The error lists the searches and trials that could not start, and the trials
+// in which leasenode has lost a lease although it had a quorum.
 func (c *Suite) report(searches []search, all results) (_ *report.Report, err error) {
 	text, evaluated := targetTable(all, c.ttl)
 	out := &report.Report{
@@ -86,6 +87,11 @@ func (c *Suite) report(searches []search, all results) (_ *report.Report, err er
 		out.AddVersion(r.version)
 		if len(r.samples) == 0 {
 			err = errors.Join(err, fmt.Errorf("%s, %s: %w", r.scenario.name, r.system, r.err))
+			continue
+		}
+		mayLose := r.system != leasenode || r.scenario.name == outage || r.lag.void()
+		if lost := r.samples.summary().fences; lost > 0 && !mayLose {
+			err = errors.Join(err, fmt.Errorf("%s, %s: %d leases were lost", r.scenario.name, r.system, lost))
 		}
 	}
 	return out, err

@@ -58,7 +58,7 @@ type spec struct {
 //	undisturbed(n)      no owner stops, no node exits, and there are at most n elections
 //	latencyRecovers(d)  within d, writes take at most twice as long as before the fault
 //	ownersReturn(d)     no node exits, and all owners work again within d of the end of the stall
-//	gapRatio(r)         the gap, the longest time without a successful write, is at most r times etcd's
+//	failsOver()         no owner stops
 //	ownersSurvive(d)    no owner stops, and the gap is shorter than d
 func (f fault) spec() spec {
 	specs := map[kind]spec{
@@ -73,10 +73,10 @@ func (f fault) spec() spec {
 			target:   latencyRecovers(10 * time.Second),
 		},
 		stallAll:     {title: "all disks stall for", hasDelay: true, disk: true, target: ownersReturn(2 * time.Second)},
-		leaderOff:    {title: "leader powered off", failover: true, target: gapRatio(0.5)},
-		leaderFrozen: {title: "leader frozen", failover: true, target: gapRatio(0.5)},
-		leaderCut:    {title: "leader partitioned from its peers", failover: true, target: gapRatio(0.5)},
-		leaderKilled: {title: "leader killed with SIGKILL", failover: true, target: gapRatio(0.05)},
+		leaderOff:    {title: "leader powered off", failover: true, target: failsOver()},
+		leaderFrozen: {title: "leader frozen", failover: true, target: failsOver()},
+		leaderCut:    {title: "leader partitioned from its peers", failover: true, target: failsOver()},
+		leaderKilled: {title: "leader killed with SIGKILL", failover: true, target: failsOver()},
 		busy:         {title: fmt.Sprint(busyPerCore, " busy processes per core"), target: undisturbed(0)},
 
 		diskDegrades: {

@@ -87,9 +87,8 @@ func TestTargets(t *testing.T) {
 		{peerRTT, []result{{Succeeded: 1, Exits: 1}}, report.Missed},
 		{peerRTT, []result{{Sent: 1}}, report.Missed},
 		{busy, []result{{Succeeded: 1, Elections: 1}}, report.Missed},
-		{leaderOff, []result{{Gap: 500 * ms}}, report.Met},
-		{leaderOff, []result{{Gap: ms}, {Gap: 501 * ms}, {Gap: ms}}, report.Missed},
-		{leaderKilled, []result{{Gap: 51 * ms}}, report.Missed},
+		{leaderKilled, []result{{Gap: 2 * time.Second}}, report.Met},
+		{leaderOff, []result{{Gap: ms}, {Gap: ms, Stopped: 1}}, report.Missed},
 		{fsyncLeader, []result{{Recovered: 10 * time.Second}}, report.Met},
 		{fsyncLeader, []result{{Recovered: never}}, report.Missed},
 		{diskDegrades, []result{{Gap: 2999 * ms}}, report.Met},
@@ -102,10 +101,10 @@ func TestTargets(t *testing.T) {
 		f := fault{Kind: c.kind}
 		r, err := new(Suite).report([]*row{
 			{fault: f, system: "leasenode", results: c.results},
-			{fault: f, system: etcd, results: []result{{Gap: time.Second, Exits: 1, Version: "etcd 1.2.3"}}},
+			{fault: f, system: etcd, results: []result{{Gap: time.Second, Exits: 1, Stopped: 1, Version: "etcd 1.2.3"}}},
 		})
-		if err != nil {
-			t.Fatal(err)
+		if lostLease := c.kind != stallAll && summarize(c.results).Stopped > 0; (err != nil) != lostLease {
+			t.Errorf("%v: report() = %v, want an error only for a lost lease", f, err)
 		}
 		text := r.Markdown()
 		for _, want := range []string{"etcd 1.2.3", "| " + string(c.want)} {

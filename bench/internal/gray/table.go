@@ -64,7 +64,7 @@ The faults are grouped by the target that leasenode must meet. etcd has no targe
 
 If a row has several trials, it shows the median gap, the writes of all trials, and the worst of each other figure.`
 
-// report renders a table for each target. The error lists the failed trials.
+// report renders a table for each target. The error lists the trials that have failed, or lost a lease.
 func (c *Suite) report(rows []*row) (*report.Report, error) {
 	out := &report.Report{Intro: fmt.Sprintf(intro, ownerCount, c.ttl, writeTimeout(c.ttl))}
 	var failures []error
@@ -74,6 +74,10 @@ func (c *Suite) report(rows []*row) (*report.Report, error) {
 			continue
 		}
 		out.AddVersion(r.results[0].Version)
+		mayStop := r.system == etcd || r.fault.Kind == stallAll // nothing can be renewed while every disk stalls
+		if stopped := summarize(r.results).Stopped; stopped > 0 && !mayStop {
+			failures = append(failures, fmt.Errorf("%v, %s: %d leases were lost", r.fault, r.system, stopped))
+		}
 	}
 
 	for _, group := range report.GroupBy(rows, func(r *row) string { return r.fault.spec().target.text }) {

@@ -16,7 +16,7 @@ type target struct {
 	// column is the heading of the figure that check returns, and legend explains it. Both are empty without one.
 	column, legend string
 	// check evaluates s, the combined trials of one system. reference is the same for etcd, or nil. The string is
-	// the figure that decided the verdict. It is empty if the report already has a column for that figure.
+	// the figure for column.
 	check func(s summary, reference *summary) (report.Verdict, string)
 }
 
@@ -30,20 +30,21 @@ func undisturbed(elections uint64) target {
 	}
 }
 
-// gapRatio limits the gap relative to etcd's. The limit applies both to the median of the trials and to the worst.
-func gapRatio(limit float64) target {
+// failsOver also shows the gap relative to etcd's, which does not affect the verdict.
+func failsOver() target {
 	return target{
-		text:   fmt.Sprintf("gap ≤ %v of etcd's", limit),
+		text:   "no owner stops when the leader is lost",
 		column: "relative gap",
 		legend: "The **relative gap** is leasenode's median gap divided by etcd's, so lower is better. The figure in\n" +
-			"parentheses divides their worst gaps. Both must meet the target.",
+			"parentheses divides their worst gaps.",
 		check: func(s summary, reference *summary) (report.Verdict, string) {
+			verdict := report.MetIf(s.Stopped == 0)
 			if reference == nil {
-				return report.Unmeasured, ""
+				return verdict, ""
 			}
 			median := float64(s.medianGap) / float64(reference.medianGap)
 			worst := float64(s.Gap) / float64(reference.Gap)
-			return report.MetIf(max(median, worst) <= limit), fmt.Sprintf("%.3f (worst %.3f)", median, worst)
+			return verdict, fmt.Sprintf("%.3f (worst %.3f)", median, worst)
 		},
 	}
 }

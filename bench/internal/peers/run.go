@@ -18,7 +18,7 @@ import (
 )
 
 // This file runs the phases of "bench peers". Each phase starts new clusters, has package workloads measure them,
-// and stops them. The results are rows with performance goals (Goals), rows with resource usage (Costs), and the
+// and stops them. The results are rows with throughput and latency (Rows), rows with resource usage (Costs), and the
 // messages of errors (Faults).
 
 var errTimeLimit = errors.New("time limit exceeded")
@@ -62,7 +62,7 @@ func (c *Suite) Run(ctx context.Context, o suite.Options) (*report.Report, error
 		switch {
 		case ctx.Err() != nil:
 			return nil, ctx.Err()
-		case err != nil && len(b.results.Goals) == 0: // there is nothing to report yet
+		case err != nil && len(b.results.Rows) == 0: // there is nothing to report yet
 			return nil, err
 		case err != nil: // keep the results so far, and list the error in the report
 			b.results.Faults = append(b.results.Faults,
@@ -74,10 +74,10 @@ func (c *Suite) Run(ctx context.Context, o suite.Options) (*report.Report, error
 		err = errors.Join(err, errors.New(fault))
 	}
 	document := report.Document{
-		Facts:  append(timings, b.facts()...),
-		Goals:  b.results.Goals,
-		Costs:  b.results.Costs,
-		Faults: b.results.Faults,
+		Facts:   append(timings, b.facts()...),
+		Results: b.results.Rows,
+		Costs:   b.results.Costs,
+		Faults:  b.results.Faults,
 	}
 	return document.Report(), err
 }

@@ -2,8 +2,7 @@
 //
 // Each system runs as three processes on loopback with default settings and fsync enabled. This
 // process generates the load. Measurements are interleaved, so that other load on the machine
-// affects all systems alike. Goals apply only to ratios, because absolute figures depend on the
-// machine.
+// affects all systems alike.
 //
 // Start reading at package workloads.
 package peers

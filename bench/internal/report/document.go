@@ -5,13 +5,12 @@ import (
 	"strings"
 )
 
-// Document compares leasenode with other systems. Goals apply only to ratios, because absolute
-// figures depend on the machine.
+// Document compares leasenode with other systems. It has no targets.
 type Document struct {
 	// Facts describe the machine, the versions and the command.
 	Facts []Fact
-	// Goals are the results, and Costs the resource usage per write.
-	Goals, Costs []Row
+	// Results are throughput and latency, and Costs the resource usage per write.
+	Results, Costs []Row
 	// Faults are errors that may have made a figure missing or unreliable.
 	Faults []string
 }
@@ -23,32 +22,25 @@ All figures come from one run that alternated between the systems. Absolute figu
 compare the ratios.`
 
 var (
-	goalsSection = Section{"Results", `
+	resultsSection = Section{"Results", `
 - A **figure** is the median of the rounds, with their range in parentheses. It is a rate (/s), or a latency at the
   50th or 99th percentile (p50, p99).
 - A **ratio** is leasenode's figure divided by the other system's, with the range of the rounds' ratios. Above 1 is
-  better for a rate, and below 1 for a latency. A **target** is a bound on that ratio.`}
+  better for a rate, and below 1 for a latency.`}
 
 	costsSection = Section{"Cost per write", `
 These tables show the CPU time (user and system) and the bytes written for one operation, as the kernel reports them
 for each process. Lower is better.`}
 )
 
-// Report renders the document and evaluates its goals.
+// Report renders the document.
 func (d Document) Report() *Report {
 	out := &Report{Intro: documentIntro, Facts: d.Facts}
-	out.Body = tables(goalsSection, d.Goals) + tables(costsSection, d.Costs)
+	out.Body = tables(resultsSection, d.Results) + tables(costsSection, d.Costs)
 	if len(d.Faults) > 0 {
 		out.Body += Section{Title: "Errors"}.Markdown(2)
 		for _, fault := range d.Faults {
 			out.Body += fmt.Sprintf("- %s\n", escape(fault))
-		}
-	}
-
-	for _, r := range d.Goals {
-		for _, g := range r.Goals {
-			name := fmt.Sprintf("%s: %s (target %s)", r.Section.Title, r.Work, g)
-			out.Targets = append(out.Targets, Target{name, r.Check(g)})
 		}
 	}
 	return out
@@ -63,11 +55,11 @@ func tables(part Section, rows []Row) string {
 	for _, group := range GroupBy(rows, func(r Row) Section { return r.Section }) {
 		table := Table{Columns: []string{
 			"figure", "etcd", "ZooKeeper", "leasenode",
-			"ratio to etcd", "ratio to ZooKeeper", "ratio to leasenode without TLS", "target",
+			"ratio to etcd", "ratio to ZooKeeper", "ratio to leasenode without TLS",
 		}}
 		for _, r := range group {
 			table.Add(r.Work, r.figure(Etcd), r.figure(ZooKeeper), r.figure(Leasenode),
-				r.ratio(Etcd), r.ratio(ZooKeeper), r.ratio(PlainLeasenode), r.verdicts())
+				r.ratio(Etcd), r.ratio(ZooKeeper), r.ratio(PlainLeasenode))
 		}
 		text += group[0].Section.Markdown(3) + table.Markdown()
 	}

@@ -29,7 +29,7 @@ func (r *Report) AddVersion(version string) {
 
 // Markdown renders the report. Missed targets are listed directly after the introduction.
 func (r *Report) Markdown() string {
-	text := r.Intro + "\n\n" + r.Targets.summary() + "\n## Setup\n\n" + Header("", "")
+	text := r.Intro + "\n" + r.Targets.summary() + "\n## Setup\n\n" + Header("", "")
 	for _, f := range r.Facts {
 		text += Line(f.Name, f.Text)
 	}
@@ -80,7 +80,7 @@ func (all Targets) Check() (err error) {
 // summary lists the targets that were missed or not measured.
 func (all Targets) summary() string {
 	if len(all) == 0 {
-		return "No target was measured.\n"
+		return ""
 	}
 	list := ""
 	for _, t := range all {
@@ -89,9 +89,9 @@ func (all Targets) summary() string {
 		}
 	}
 	if list == "" {
-		return "All targets were met.\n"
+		return "\nAll targets were met.\n"
 	}
-	return "All targets were met, except these:\n\n" + list
+	return "\nAll targets were met, except these:\n\n" + list
 }
 
 // Header returns the first two lines of a table.

@@ -22,18 +22,15 @@ func rows() []report.Row {
 			Figures: map[report.System][]float64{
 				report.Etcd: {2000, 2500, 2100}, report.ZooKeeper: {11600, 11000, 12000}, report.Leasenode: {12000, 12500, 11000},
 			},
-			Goals: []report.Goal{{report.Etcd, report.AtLeast, 5}, {report.ZooKeeper, report.AtLeast, 1.2}},
 		},
 		{
 			Section: acquire, Work: "p50 of 1 client", Unit: report.Milliseconds,
 			Figures: map[report.System][]float64{report.Etcd: {2.7, 2.8, 3}, report.Leasenode: {1.35, 1.4, 1.2}},
 			Notes:   map[report.System]string{report.ZooKeeper: "not installed"},
-			Goals:   []report.Goal{{report.Etcd, report.AtMost, 0.5}, {report.ZooKeeper, report.AtMost, 1}},
 		},
 		{
 			Section: failover, Work: "worst outage", Unit: report.Seconds, Aggregate: report.Max,
 			Figures: map[report.System][]float64{report.Etcd: {1.2, 1.6, 1.3}, report.Leasenode: {0.05, 0.2}},
-			Goals:   []report.Goal{{report.Etcd, report.AtMost, 0.1}},
 		},
 		{Section: acquire, Work: "a line | in a cell", Notes: map[report.System]string{report.Leasenode: "timed out"}},
 	}
@@ -57,35 +54,10 @@ func TestRatioComparesAggregates(t *testing.T) {
 	}
 }
 
-func TestCheck(t *testing.T) {
-	want := [][]report.Verdict{
-		{report.Met, report.Missed},
-		{report.Met, report.Unmeasured},
-		{report.Missed},
-		nil,
-	}
-	for i, row := range rows() {
-		for j, goal := range row.Goals {
-			if got := row.Check(goal); got != want[i][j] {
-				t.Errorf("%s, goal %d: %s, want %s", row.Work, j, got, want[i][j])
-			}
-		}
-	}
-}
-
-func TestGoalBoundIsInclusive(t *testing.T) {
-	row := report.Row{Figures: map[report.System][]float64{report.Etcd: {2}, report.Leasenode: {4}}}
-	for _, comparison := range []report.Comparison{report.AtLeast, report.AtMost} {
-		if got := row.Check(report.Goal{Versus: report.Etcd, Comparison: comparison, Bound: 2}); got != report.Met {
-			t.Errorf("Check(2 %v 2) = %s, want met", comparison, got)
-		}
-	}
-}
-
 func TestDocument(t *testing.T) {
 	document := report.Document{
-		Facts: []report.Fact{{"CPU", "an example"}, {"command", "`make bench-peers`"}},
-		Goals: rows(),
+		Facts:   []report.Fact{{"CPU", "an example"}, {"command", "`make bench-peers`"}},
+		Results: rows(),
 		Costs: []report.Row{{
 			Section: report.Section{Title: "Acquire, 128 clients"}, Work: "leader CPU", Unit: report.Microseconds,
 			Figures: map[report.System][]float64{report.Etcd: {172}, report.Leasenode: {67}},
@@ -109,7 +81,7 @@ func TestDocument(t *testing.T) {
 }
 
 func TestDocumentOmitsEmptySections(t *testing.T) {
-	text := report.Document{Goals: rows()}.Report().Markdown()
+	text := report.Document{Results: rows()}.Report().Markdown()
 	for _, heading := range []string{"Errors", "Cost per write"} {
 		if strings.Contains(text, heading) {
 			t.Errorf("the document contains the empty section %q", heading)

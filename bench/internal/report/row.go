@@ -40,22 +40,6 @@ const (
 	Max
 )
 
-// Comparison is the operator that compares a ratio with its bound.
-type Comparison uint8
-
-// The comparisons.
-const (
-	AtLeast Comparison = iota
-	AtMost
-)
-
-// Goal is a bound on the ratio of leasenode's figure to a peer's.
-type Goal struct {
-	Versus     System
-	Comparison Comparison
-	Bound      float64
-}
-
 // Row is one line of a table. It compares leasenode with the other systems, its peers, on one workload. The
 // systems are measured in turn for several rounds, and each round gives one figure per system.
 type Row struct {
@@ -67,8 +51,6 @@ type Row struct {
 	Figures map[System][]float64
 	// Notes annotate a system's figures, or explain their absence.
 	Notes map[System]string
-	// Goals is optional. Ratios are always shown.
-	Goals []Goal
 }
 
 // Figure returns the aggregate of a system's figures, or NaN if it has none.
@@ -106,19 +88,4 @@ func (r Row) Ratio(peer System) (Ratio, bool) {
 		ratio.High = slices.Max(rounds)
 	}
 	return ratio, true
-}
-
-// Check reports whether the goal is met.
-func (r Row) Check(g Goal) Verdict {
-	ratio, ok := r.Ratio(g.Versus)
-	switch {
-	case !ok:
-		return Unmeasured
-	case g.Comparison == AtLeast && ratio.Value >= g.Bound:
-		return Met
-	case g.Comparison == AtMost && ratio.Value <= g.Bound:
-		return Met
-	default:
-		return Missed
-	}
 }

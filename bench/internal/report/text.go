@@ -42,25 +42,6 @@ func (r Row) ratio(peer System) string {
 	return text
 }
 
-// String formats a goal, as in "≥ 2 × etcd".
-func (g Goal) String() string { return fmt.Sprintf("%s %v × %s", g.Comparison, g.Bound, g.Versus) }
-
-// verdicts formats the row's goals with their verdicts, as in "≥ 2 × etcd: met".
-func (r Row) verdicts() string {
-	var parts []string
-	for _, g := range r.Goals {
-		parts = append(parts, fmt.Sprintf("%s: %s", g, r.Check(g)))
-	}
-	return strings.Join(parts, "; ")
-}
-
-func (s Comparison) String() string {
-	if s == AtMost {
-		return "≤"
-	}
-	return "≥"
-}
-
 func (u Unit) format(v float64) string {
 	switch u {
 	case PerSecond:

@@ -20,7 +20,7 @@ type Suite interface {
 	// Validate checks the parsed flags and completes the configuration.
 	Validate() error
 	// Run returns after all child processes exit. If only some trials failed, it returns both a
-	// report and an error. A missed target is not an error.
+	// report and an error. A lost lease or write is an error, but another missed target is not.
 	Run(context.Context, Options) (*report.Report, error)
 }
 

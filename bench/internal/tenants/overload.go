@@ -80,7 +80,21 @@ func (s *OverloadSuite) Run(ctx context.Context, o suite.Options) (_ *report.Rep
 			}
 		}
 	}
-	return s.results.report(overloadIntro), nil
+	return s.report()
+}
+
+// lostTenants is the row of a figure that must be 0, or the run fails.
+const lostTenants = "tenants fenced or moved"
+
+func (s *OverloadSuite) report() (_ *report.Report, err error) {
+	for _, e := range s.results.experiments {
+		for _, f := range e.figures {
+			if f.row == lostTenants && f.verdict() == report.Missed {
+				err = errors.Join(err, fmt.Errorf("%s, %s: %s %s", e.Title, f.column, summary(f.values), lostTenants))
+			}
+		}
+	}
+	return s.results.report(overloadIntro), err
 }
 
 func selectFloods(name string) []flood {

@@ -79,7 +79,7 @@ func (o *overloadTrial) run(t *trial, ctx context.Context) error {
 	}
 	time.Sleep(aftermath)
 	err = o.recordMetrics(ctx)
-	t.results.check(o.scheme+", tenants fenced or moved", float64(cut.Load()), exactly(0))
+	t.results.check(o.scheme+", "+lostTenants, float64(cut.Load()), exactly(0))
 	return err
 }
 

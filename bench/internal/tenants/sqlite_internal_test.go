@@ -152,6 +152,17 @@ func TestSuccessorNeedsAllRows(t *testing.T) {
 	}
 }
 
+func TestLostTenantFailsOverloadRun(t *testing.T) {
+	for _, lost := range []float64{0, 1} {
+		var s OverloadSuite
+		s.results.begin(report.Section{Title: "Flood"})
+		s.results.check("http, "+lostTenants, lost, exactly(0))
+		if _, err := s.report(); (err != nil) != (lost > 0) {
+			t.Errorf("report() = %v after %v lost tenants", err, lost)
+		}
+	}
+}
+
 // Five measurements of one figure make one target in the report. Their median is 2, so a limit of 1.5 is missed.
 func TestRepeatedCheckIsOneTargetForTheMedian(t *testing.T) {
 	var r results

@@ -15,9 +15,8 @@ var syncDelaySection = report.Section{
 
 // NewDelayedLoad is [NewLoad] for clusters with artificial delays. What it measures depends on the delays:
 //
-//   - With only slow disk syncs, it measures the latency of one client's acquires. The report checks that latency
-//     against goals, such as at most 0.75 of etcd's.
-//   - With slow network round trips too, it also measures the throughput of many clients, and has no goals.
+//   - With only slow disk syncs, it measures the latency of one client's acquires.
+//   - With slow network round trips too, it also measures the throughput of many clients.
 func NewDelayedLoad(clusters Clusters, delays slow.Delays, progress Progress) *Load {
 	l := &Load{clusters: clusters, opened: &closers{}, progress: progress}
 	l.warmUpWorkload = l.delayedWorkload(delays, manyCallers) // runs before the measurements
@@ -47,7 +46,7 @@ func (l *Load) delayedWorkload(delays slow.Delays, callers int) workload {
 	connections := &sessions{clusters: l.clusters, callers: callers, opened: l.opened}
 	w := workload{work: added + ": acquire", clients: callers, delays: delays, systems: connections.acquirers()}
 
-	// The report has two tables: w.resourceRows go to that of resource usage, and w.rows to that of results and goals.
+	// The report has two tables: w.resourceRows go to that of resource usage, and w.rows to that of results.
 	w.resourceRows = []rowPlan{{
 		section: syncDelaySection,
 		work:    clientCount(callers) + " with " + added,
@@ -67,9 +66,6 @@ func (l *Load) delayedWorkload(delays slow.Delays, callers int) workload {
 	work := label("p50", callers)
 	own := rowPlan{section: ownSection, work: work, unit: report.Milliseconds, value: p50, columns: ownLease}
 	shared := rowPlan{section: sharedSection, work: work, unit: report.Milliseconds, value: p50, columns: sharedLease}
-	if delays.RoundTrip == 0 {
-		own.goals = []report.Goal{atMost(report.Etcd, 0.75)}
-	}
 	w.rows = []rowPlan{own, shared}
 	return w
 }

@@ -1,9 +1,9 @@
-// Package workloads defines the benchmark's workloads and goals. [Load] measures throughput and
+// Package workloads defines the benchmark's workloads. [Load] measures throughput and
 // latency, and [Failover] kills leaders. Each returns report rows.
 //
 // A workload is one operation, such as acquire, with a number of concurrent clients (also called callers). It is
 // measured on each system in turn, for several rounds. Each measurement is a sample, and a rowPlan turns the samples
-// into a row of the report. A goal is a bound on the ratio of leasenode's figure to another system's.
+// into a row of the report.
 //
 // This process generates the load and shares the CPUs with the systems, so the report includes its
 // CPU time.
@@ -64,7 +64,7 @@ type workload struct {
 	// delays are those that the clusters were started with.
 	delays       slow.Delays
 	systems      []system
-	rows         []rowPlan // for the report's table of goals
+	rows         []rowPlan // for the report's table of results
 	resourceRows []rowPlan // for its table of resource usage
 }
 
@@ -103,5 +103,4 @@ type rowPlan struct {
 	value   func(sample) float64 // extracts the row's figure
 	// columns says whose samples fill each column. For example, the etcd column can show etcd or etcdShared.
 	columns map[report.System]systemName
-	goals   []report.Goal
 }

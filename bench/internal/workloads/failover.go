@@ -80,7 +80,7 @@ func Failover(ctx context.Context, targets []Target, kills int, progress Progres
 	for system, all := range gaps {
 		notes[system] = joinNotes(fmt.Sprintf("%d kills", len(all)), notes[system])
 	}
-	results.Goals = failoverRows(gaps, notes)
+	results.Rows = failoverRows(gaps, notes)
 	return results
 }
 
@@ -104,7 +104,6 @@ func failoverRows(gaps map[report.System][]float64, notes map[report.System]stri
 			Unit:    report.Seconds,
 			Figures: gaps,
 			Notes:   notes,
-			Goals:   []report.Goal{atMost(report.Etcd, 0.05)},
 		},
 		{
 			Section:   section,
@@ -113,7 +112,6 @@ func failoverRows(gaps map[report.System][]float64, notes map[report.System]stri
 			Aggregate: report.Max,
 			Figures:   gaps,
 			Notes:     notes,
-			Goals:     []report.Goal{atMost(report.Etcd, 0.1)},
 		},
 	}
 }

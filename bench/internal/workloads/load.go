@@ -36,14 +36,14 @@ const NotInstalled = "not installed"
 
 // Results holds the report rows and errors of a phase.
 type Results struct {
-	Goals  []report.Row // throughput and latency
+	Rows   []report.Row // throughput and latency
 	Costs  []report.Row // resource usage
 	Faults []string     // error messages
 }
 
 // Add appends the results of another phase.
 func (f *Results) Add(other Results) {
-	f.Goals = append(f.Goals, other.Goals...)
+	f.Rows = append(f.Rows, other.Rows...)
 	f.Costs = append(f.Costs, other.Costs...)
 	f.Faults = append(f.Faults, other.Faults...)
 }
@@ -232,7 +232,7 @@ func (o *outcome) countFailures(s systemName) {
 func (o *outcome) results(clusters Clusters) Results {
 	results := Results{Faults: o.faults}
 	for _, plan := range o.workload.rows {
-		results.Goals = append(results.Goals, o.row(plan, clusters))
+		results.Rows = append(results.Rows, o.row(plan, clusters))
 	}
 	for _, plan := range o.workload.resourceRows {
 		row := o.row(plan, clusters)
@@ -254,7 +254,6 @@ func (o *outcome) row(plan rowPlan, clusters Clusters) report.Row {
 		Section: plan.section,
 		Work:    plan.work,
 		Unit:    plan.unit,
-		Goals:   plan.goals,
 		Figures: map[report.System][]float64{},
 		Notes:   map[report.System]string{},
 	}

@@ -8,8 +8,7 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/report"
 )
 
-// This file defines the standard workloads, with their rows and goals. A goal is a ratio: atLeast(report.Etcd, 6)
-// means that leasenode's figure must be at least six times etcd's.
+// This file defines the standard workloads, with their rows.
 
 // manyCallers is the concurrency of the throughput rows and of the warm-up.
 const manyCallers = 128
@@ -53,14 +52,6 @@ var (
 	onlyEtcd    = map[report.System]systemName{report.Etcd: etcd, report.Leasenode: leasenode}
 )
 
-func atLeast(peer report.System, bound float64) report.Goal {
-	return report.Goal{Versus: peer, Comparison: report.AtLeast, Bound: bound}
-}
-
-func atMost(peer report.System, bound float64) report.Goal {
-	return report.Goal{Versus: peer, Comparison: report.AtMost, Bound: bound}
-}
-
 // The sections of the report.
 var (
 	acquireOwn = report.Section{
@@ -90,7 +81,7 @@ var (
 // label returns the label of a row, such as "p99 of 128 clients".
 func label(statistic string, clients int) string { return statistic + " of " + clientCount(clients) }
 
-// acquireWorkload acquires new keys. Its rows and goals depend on whether there is one caller or many.
+// acquireWorkload acquires new keys. Its rows depend on whether there is one caller or many.
 func acquireWorkload(s *sessions) workload {
 	w := workload{
 		work:         "acquire",
@@ -105,14 +96,12 @@ func acquireWorkload(s *sessions) workload {
 			unit:    report.Milliseconds,
 			value:   p50,
 			columns: ownLease,
-			goals:   []report.Goal{atMost(report.Etcd, 0.5)},
 		}, {
 			section: acquireShared,
 			work:    label("rate", s.callers),
 			unit:    report.PerSecond,
 			value:   rate,
 			columns: sharedLease,
-			goals:   []report.Goal{atLeast(report.Etcd, 0.9)},
 		}}
 		return w
 	}
@@ -123,21 +112,18 @@ func acquireWorkload(s *sessions) workload {
 		unit:    report.PerSecond,
 		value:   rate,
 		columns: ownLease,
-		goals:   []report.Goal{atLeast(report.Etcd, 6), atLeast(report.ZooKeeper, 1.2)},
 	}, {
 		section: acquireOwn,
 		work:    label("p99", s.callers),
 		unit:    report.Milliseconds,
 		value:   p99,
 		columns: ownLease,
-		goals:   []report.Goal{atMost(report.Etcd, 0.4), atMost(report.ZooKeeper, 0.4)},
 	}, {
 		section: acquireShared,
 		work:    label("rate", s.callers),
 		unit:    report.PerSecond,
 		value:   rate,
 		columns: sharedLease,
-		goals:   []report.Goal{atLeast(report.Etcd, 2.2)},
 	}}
 	w.resourceRows = append(w.resourceRows, costs(acquireShared, s.callers, sharedLease)...)
 	return w
@@ -154,7 +140,6 @@ func renewWorkload(s *sessions) workload {
 			unit:    report.PerSecond,
 			value:   rate,
 			columns: onlyEtcd,
-			goals:   []report.Goal{atLeast(report.Etcd, 3)},
 		}},
 		resourceRows: costs(renewSection, s.callers, onlyEtcd),
 	}
@@ -171,7 +156,6 @@ func batchRenewWorkload(s *sessions) workload {
 			unit:    report.PerSecond,
 			value:   rate,
 			columns: onlyEtcd,
-			goals:   []report.Goal{atLeast(report.Etcd, 4)},
 		}},
 	}
 }

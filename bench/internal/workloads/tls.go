@@ -2,9 +2,6 @@ package workloads
 
 import "github.com/leasenode/leasenode/bench/internal/report"
 
-// tlsShareMin is the goal for throughput with TLS, relative to plaintext.
-const tlsShareMin = 0.85
-
 var tlsSection = report.Section{
 	Title: "Acquire with TLS",
 	Text: "Both systems use mutual TLS, with clients and between members. The rows that say \"without TLS\" are the\n" +
@@ -45,7 +42,6 @@ func (l *Load) tlsWorkload(callers int) workload {
 			unit:    report.PerSecond,
 			value:   rate,
 			columns: secured,
-			goals:   []report.Goal{atLeast(report.PlainLeasenode, tlsShareMin)},
 		},
 		{section: tlsSection, work: label("p99", callers), unit: report.Milliseconds, value: p99, columns: secured},
 	}

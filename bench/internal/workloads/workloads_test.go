@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"strings"
+	"slices"
 	"testing"
 	"time"
 
@@ -74,7 +74,7 @@ func TestPhasesProduceFigures(t *testing.T) {
 		if len(found.Costs) == 0 {
 			t.Error("Costs is empty")
 		}
-		for _, row := range found.Goals {
+		for _, row := range found.Rows {
 			for _, system := range []report.System{report.Etcd, report.Leasenode} {
 				if len(row.Figures[system]) != 1 {
 					t.Errorf("%s: %d figures for %s, want 1", row.Work, len(row.Figures[system]), system)
@@ -107,7 +107,7 @@ func TestDelaysApplyToEverySystem(t *testing.T) {
 	}
 	checkResults(t, found)
 	least := float64((delays.Sync + delays.RoundTrip).Milliseconds())
-	for _, row := range found.Goals {
+	for _, row := range found.Rows {
 		for system := range row.Figures {
 			if got := row.Figure(system); row.Unit == report.Milliseconds && got < least {
 				t.Errorf("%s, %s: %v ms, want at least %v", row.Work, system, got, least)
@@ -130,8 +130,12 @@ func checkCostOfTLS(t *testing.T, clusters workloads.Clusters) {
 		t.Error(err)
 	}
 	checkResults(t, found)
-	if text := (report.Document{Goals: found.Goals}).Report().Markdown(); strings.Contains(text, string(report.Unmeasured)) {
-		t.Errorf("the goal was not evaluated:\n%s", text)
+	hasRatio := func(r report.Row) bool {
+		_, ok := r.Ratio(report.PlainLeasenode)
+		return ok
+	}
+	if !slices.ContainsFunc(found.Rows, hasRatio) {
+		t.Error("no row has a ratio to leasenode without TLS")
 	}
 }
 
@@ -141,17 +145,17 @@ func checkResults(t *testing.T, found workloads.Results) {
 	for _, fault := range found.Faults {
 		t.Error(fault)
 	}
-	if len(found.Goals) == 0 {
-		t.Error("Goals is empty")
+	if len(found.Rows) == 0 {
+		t.Error("Rows is empty")
 	}
-	for _, row := range append(found.Goals, found.Costs...) {
+	for _, row := range append(found.Rows, found.Costs...) {
 		for _, system := range []report.System{report.Etcd, report.Leasenode} {
 			if len(row.Figures[system]) == 0 {
 				t.Errorf("%s: no figure for %s", row.Work, system)
 			}
 		}
 	}
-	for _, row := range found.Goals {
+	for _, row := range found.Rows {
 		if note := row.Notes[report.ZooKeeper]; note != "" && note != workloads.NotInstalled {
 			t.Errorf("%s: ZooKeeper note = %q, want none or NotInstalled", row.Work, note)
 		}
