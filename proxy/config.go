@@ -205,9 +205,9 @@ func (c *Config) validate(rules *keys.Rules) error {
 	require(c.Health == "" || isPath(c.Health), "health", c.Health, "a path such as /healthz")
 	if rules.Secret() {
 		require(c.SQLite == "", "sqlite", c.SQLite,
-			"omitted with {secret}, because a database outlasts a session and needs a name; put a name in {key}")
+			"omitted with {secret}, because a database outlasts a session and needs a name; use {key} for tenants")
 		require(c.Callback == "", "callback", c.Callback,
-			"omitted with {secret}, because the proxy keeps only the hash of a key, which the application does not know")
+			"omitted with {secret}, because the proxy keeps no secret to put in a callback; use {key} for tenants")
 	}
 
 	require(c.TTL >= time.Second && c.TTL <= lease.MaxTTL, "ttl", c.TTL, "1s to 24h")

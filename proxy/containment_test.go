@@ -392,6 +392,7 @@ func TestOldFaultHealsWhenAPeerRecovers(t *testing.T) {
 		first.handlers.Clear()
 		time.Sleep(time.Minute)
 		require.False(s, second.ready())
+		require.Regexp(s, `(?s)degraded.*tenants="stay, because.*unhealthy.*tenants="move`, second.log.String())
 	})
 }
 

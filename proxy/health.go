@@ -87,7 +87,7 @@ func (p *proxy) decideHealth(elapsed time.Duration) health.Input {
 	last := h.current.Load()
 	next := last.followedBy(p.system.decideHealth(last.Decision, in))
 	h.current.Store(next)
-	if next.String() != last.String() {
+	if next.String() != last.String() || next.Evacuates != last.Evacuates {
 		p.logHealth(next.Verdict, cause)
 	}
 	inst.replica.SetMode(modeOf(next.Verdict))
@@ -173,11 +173,23 @@ func (p *proxy) logHealth(v health.Verdict, cause error) {
 	}
 	if v.State == health.Unhealthy || v.State == health.Degraded {
 		level = slog.LevelWarn
+		fields = append(fields, "tenants", fateOfTenants(v))
 		if cause != nil {
 			fields = append(fields, "error", strings.ReplaceAll(cause.Error(), "\n", "; "))
 		}
 	}
 	p.Log.Log(context.Background(), level, "health has changed", fields...)
+}
+
+func fateOfTenants(v health.Verdict) string {
+	switch {
+	case v.Evacuates:
+		return "move to peers"
+	case v.State == health.Degraded:
+		return "stay, because peers may have or get the same fault; if only this replica is broken, stop it"
+	default:
+		return "stay for now"
+	}
 }
 
 func (p *proxy) serveReadiness(w http.ResponseWriter, _ *http.Request) {

@@ -70,8 +70,8 @@ func (rules *Rules) add(text string) error {
 }
 
 func invalidPattern(text string) error {
-	return invalidKey(text,
-		"'/PREFIX/{key}/', 'HEADER: {key}', '?PARAMETER={key}', '{key}.DOMAIN' or 'Cookie: NAME={secret}'")
+	return invalidKey(text, "'/PREFIX/{key}/', 'HEADER: {key}', '?PARAMETER={key}' or '{key}.DOMAIN', "+
+		"or have {secret} instead, as in 'Authorization: {secret}' and 'Cookie: NAME={secret}'")
 }
 
 func invalidKey(text, limit string) error {
