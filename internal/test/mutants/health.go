@@ -15,7 +15,7 @@ func health() []Mutant {
 	return []Mutant{
 		without("application", "note(health.Application, errUnhealthy)", "", seeds+"/.*application-error-on-1"),
 		without("silence", "note(health.Silence, errSilent)", "", seeds+"/.*application-hang-on-1"),
-		without("disk", "h.disk.fault(p.now())", "nil", seeds+"/.*disk-error-on-1"),
+		without("disk", "h.disk.fault(p.now())", "error(nil)", seeds+"/.*disk-error-on-1"),
 		without("store", "h.store.fault(p.now())", "nil", seeds+"/.*store-error-on-1"),
 		without("cluster", "membership.Err", "nil", seeds+"/.*cluster-error-on-1"),
 		without("probes", "in.Elapsed = elapsed",
