@@ -29,7 +29,7 @@ func health() []Mutant {
 		without("slowness", "in.Slow |= health.Store", "", "TestSharedSlowStoreMovesNothing"),
 		without("hang-timeout", "in.HangTimeout = p.HangTimeout", "", seeds+"/.*application-error-on-1"),
 		without("overload-of-the-store", "in.Slow |= health.Store", "", seeds+"/.*store-follows-two-tenants"),
-		without("overload-of-the-disk", "in.Slow |= health.Disk", "", seeds+"/.*disk-follows-two-tenants"),
+		without("overload-of-the-disk", "in.Slow |= health.Disk", "", seeds+"/.*disk-follows-one-tenant"),
 		without("probation-of-peers", "in.Elapsed = elapsed",
 			"in.Elapsed = elapsed\nfor i := range in.Peers { in.Peers[i].Probation = 0 }", seeds+"/.*check-follows-one-tenant"),
 		without("followed-faults-of-peers", "in.Elapsed = elapsed",
