@@ -46,7 +46,8 @@ type Config struct {
 	MetricsAddr string
 
 	// Keys are the patterns that say where a request has its key, such as "/tenants/{key}/". With {secret} in place
-	// of {key}, the key is hashed, a response can create one, and SQLite and Callback must be empty.
+	// of {key}, the key is hashed, a response can create one, and SQLite and Callback must be empty. A single
+	// name, such as "main", is the key of every request, and is always active.
 	Keys []string
 	// Keyless are the patterns of the requests that need no key, such as "/login".
 	Keyless []string

@@ -122,6 +122,9 @@ func (inst *instance) replicaConfig(address string) ondemand.Config[tenant] {
 		// Only the stop callback can tell the application about a fence.
 		StopWhenFenced: inst.Callback != "",
 	}
+	if key := inst.rules.Fixed(); key != "" {
+		config.Keys = []string{inst.leaseKey(key)} // so that it starts without a request, and is never idle
+	}
 	if inst.Callback != "" || inst.databases != nil {
 		config.Work = inst.watchKey
 	}

@@ -11,8 +11,8 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Replicas that disagreed about whether keys are hashed would give a tenant two leases. So the first records its naming,
-// which is "{key}" or "{secret}", as the owner of the key replicas/SERVICE/naming. That record outlives its lease.
+// Replicas that named tenants differently would give one two leases. So the first records its [keys.Rules.Naming] as the
+// owner of the key replicas/SERVICE/naming. That record outlives its lease.
 
 const (
 	// namingTTL makes replicas that start together meet the first one's lease. It also makes the record one of the last
@@ -33,7 +33,7 @@ func (p *proxy) proposeNaming(ctx context.Context) (string, error) {
 	if err != nil || current.Record.Epoch > 0 {
 		return current.Record.Owner, err
 	}
-	request := lease.AcquireRequest{Key: key, Owner: p.rules.Placeholder(), TTL: namingTTL, RequestID: rand.Text()}
+	request := lease.AcquireRequest{Key: key, Owner: p.rules.Naming(), TTL: namingTTL, RequestID: rand.Text()}
 	_, err = p.cluster.Acquire(ctx, request)
 	for lease.CodeOf(err) == lease.CodeInvalid && request.TTL > time.Second { // the cluster limits TTLs
 		request.TTL = (request.TTL / 2).Truncate(time.Second)
@@ -49,7 +49,7 @@ func (p *proxy) proposeNaming(ctx context.Context) (string, error) {
 func (p *proxy) checkNaming() error {
 	ctx, cancel := context.WithTimeout(p.serving, 2*p.clusterTimeout()) // for a read and a write
 	defer cancel()
-	own := p.rules.Placeholder()
+	own := p.rules.Naming()
 	recorded, err := p.proposeNaming(ctx)
 	if err != nil || recorded == own {
 		return err

@@ -98,7 +98,7 @@ func TestResponseCreatesNoName(t *testing.T) {
 
 func TestNamingOfAServiceCannotChange(t *testing.T) {
 	plain, hashed := []string{"/t/{key}/"}, []string{"/t/{secret}/"}
-	for _, keys := range [][2][]string{{plain, hashed}, {hashed, plain}} {
+	for _, keys := range [][2][]string{{plain, hashed}, {hashed, plain}, {plain, {"main"}}, {{"main"}, {"other"}}} {
 		simulate(t, func(s *service) {
 			s.config.Keys = keys[0]
 			a := s.start()

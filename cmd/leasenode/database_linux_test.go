@@ -340,6 +340,19 @@ func TestProxyBalancesTenantsWithTheirDatabases(t *testing.T) {
 	}
 }
 
+func TestDatabaseOfAFixedKeyFailsOver(t *testing.T) {
+	s := newNotesService(t)
+	leader := s.startProxy(fixedKeyFlag)
+	require.Equal(t, "200 a", leader.get(leader.url+"/notes?a"))
+	standby := s.startProxy(fixedKeyFlag)
+	require.Equal(t, "200 ab", standby.get(standby.url+"/notes?b"))
+	require.Nil(t, standby.database.Load())
+
+	require.Equal(t, "k", s.exec("k", `printf %s "$LEASENODE_KEY"`).stdout, "a command must get the key before a standby")
+	leader.terminate(t)
+	require.Equal(t, "200 ab", standby.awaitNotes())
+}
+
 func TestTenantThatIsKeyedByAHeaderKeepsItsName(t *testing.T) {
 	s := newNotesService(t)
 	p := s.startProxy("--key", "X-Tenant: {key}", "--callback", "/hook")

@@ -36,6 +36,7 @@ need the epoch.
 
 {key} is a name, which appears in the cluster and the log. {secret} is for sessions in
 memory: it is hashed, a response can create it, and it excludes --sqlite and --callback.
+A fixed key, such as "main", elects one replica that gets all requests.
 
 With --sqlite, the Leasenode-Database header names a SQLite file that follows the key, and
 a response leaves only when the commits before it are stored. The files are in TMPDIR. S3
@@ -52,7 +53,8 @@ keys, sends COMMAND SIGTERM, and waits for it to exit. A second signal abandons 
 SIGHUP reloads the certificates.`,
 		Example: `  leasenode proxy --service orders --listen :8080 --key '/tenants/{key}/' --keyless /login -- node app.js
   leasenode proxy --service notes --listen :8080 --key '/tenants/{key}/' --sqlite s3://bucket/notes -- python app.py
-  leasenode proxy --service orders --listen :8080 --key 'X-Tenant: {key}' --upstream 127.0.0.1:3000`,
+  leasenode proxy --service orders --listen :8080 --key 'X-Tenant: {key}' --upstream 127.0.0.1:3000
+  leasenode proxy --service wiki --listen :8080 --key main -- node app.js`,
 	}
 
 	flags := cmd.Flags()
@@ -109,7 +111,8 @@ func defineProxyFlags(flags *pflag.FlagSet, c *proxy.Config) {
 
 	flags.StringArrayVar(&c.Keys, "key", nil,
 		"where a request has its key: '/tenants/{key}/', 'X-Tenant: {key}', '?room={key}' or '{key}.example.com'; "+
-			"write {secret} for a session ID, as in 'Cookie: sid={secret}'; can be repeated")
+			"write {secret} for a session ID, as in 'Cookie: sid={secret}'; can be repeated; "+
+			"or a fixed key for all requests, such as main")
 	flags.StringArrayVar(&c.Keyless, "keyless", nil,
 		"requests that any replica may serve if they have no key: /login, /static/, 'POST /mcp', or / for all; "+
 			"can be repeated")

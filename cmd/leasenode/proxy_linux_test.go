@@ -92,14 +92,19 @@ func launchProxyIn(t *testing.T, cluster *testcluster.Cluster, tempDir string, f
 	setEnv := func(cmd *exec.Cmd) {
 		cmd.Env = append(cmd.Env, "TMPDIR="+tempDir, "RELAY="+os.Args[0]+" relay "+behindRelayAddr)
 	}
+	if !slices.Contains(flags, fixedKeyFlag) {
+		flags = append([]string{"--key", "/t/{key}/", "--keyless", "/"}, flags...)
+	}
 	p.program = launchWith(t, setEnv, append([]string{
-		"proxy", "--endpoints", strings.Join(cluster.Endpoints(), ","), "--key", "/t/{key}/", "--health", "/health",
-		"--service", "tenants", "--keyless", "/",
+		"proxy", "--endpoints", strings.Join(cluster.Endpoints(), ","), "--health", "/health", "--service", "tenants",
 		"--listen", listenAddr, "--metrics-addr", metricsAddr, "--upstream", upstreamAddr, "--shutdown-delay", "0", "--ttl", "10s",
 	}, flags...)...)
 	p.await("the proxy is not ready", func() bool { return strings.HasPrefix(p.get(p.metrics+"/readyz"), "503") })
 	return p
 }
+
+// fixedKeyFlag gives every request the key k, in place of the default patterns.
+const fixedKeyFlag = "--key=k"
 
 func (p *proxied) awaitReady() {
 	p.await("the proxy is ready", func() bool { return p.get(p.metrics+"/readyz") == "200 ok\n" })

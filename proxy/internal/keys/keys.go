@@ -45,6 +45,7 @@ func invalidf(format string, args ...any) error {
 type Rules struct {
 	patterns    []string // the values of --key, for error messages
 	placeholder string   // which they all have
+	fixed       string   // the key of every request; there are then no other patterns
 
 	// The same patterns, by where they have the key.
 	paths   []prefix // the segments before the key: ["tenants"] for "/tenants/{key}/"
@@ -56,6 +57,9 @@ type Rules struct {
 	keyless  []keylessPattern
 	callback prefix // the path of --callback, which clients must not reach; nil without one
 }
+
+// Fixed returns the key that every request has unless it matches --keyless, or "" if requests say which key they have.
+func (rules *Rules) Fixed() string { return rules.fixed }
 
 // ReadsHeader reports whether the header with that canonical name holds a key.
 func (rules *Rules) ReadsHeader(name string) bool { return slices.Contains(rules.headers, name) }
@@ -77,6 +81,9 @@ func (rules *Rules) Find(r *http.Request) (string, error) {
 	}
 
 	var found agreement
+	if rules.fixed != "" && !rules.matchesKeyless(r) {
+		found.add(rules.fixed, nil)
+	}
 	for _, p := range rules.paths {
 		found.add(rules.pathKey(r, p, path))
 	}

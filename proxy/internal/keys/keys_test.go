@@ -195,6 +195,7 @@ func TestRequestLineCannotBeInjected(t *testing.T) {
 func TestParseRejectsInvalidPatterns(t *testing.T) {
 	for _, pattern := range []string{
 		"", "/t/", "/t{key}", "/*/{key}", "/{key}/x", "?{key}", "Cookie: {key}", "A B: {key}", "{key}/x",
+		"X-Tenant", "X-Tenant:", "X-Tenant: key", "{tenant}", "{key", "key}", "?room=", "key.example.com", "t/key",
 	} {
 		_, err := keys.Parse(keys.Config{Keys: []string{pattern}})
 		assert.Equal(t, lease.CodeInvalid, lease.CodeOf(err), pattern)
@@ -211,11 +212,22 @@ func TestParseKeepsSecretsAndNamesApart(t *testing.T) {
 		`"authorization: {secret}"`:  {"authorization: {key}"},
 		`"Mcp-Session-Id: {secret}"`: {"Mcp-Session-Id: {key}"},
 		`is "/t/{key}/"`:             {"/t/{key}/", "Cookie: sid={secret}"},
+		"the only --key":             {"main", "/t/{key}/"},
 		`is "/{key}/{secret}/"`:      {"/{key}/{secret}/"},
 	} {
 		_, err := keys.Parse(keys.Config{Keys: patterns})
 		assert.ErrorContains(t, err, want)
 	}
+}
+
+func TestFixedKeyIsInEveryRequestThatIsNotKeyless(t *testing.T) {
+	check(t, keys.Config{Keys: []string{"main"}, Keyless: []string{"/static/"}, Callback: "/hook"}, map[string]string{
+		"/":                  "main",
+		"/t/other?key=other": "main",
+		"/static/logo.png":   noKey,
+		"/static/../api":     rejected(".."),
+		"/hook":              rejected("reserved"),
+	})
 }
 
 func TestSecretCanBeLongerThanAName(t *testing.T) {

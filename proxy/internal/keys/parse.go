@@ -44,6 +44,10 @@ func Parse(c Config) (*Rules, error) {
 func (rules *Rules) add(text string) error {
 	before, after, found := strings.Cut(text, rules.placeholder)
 	switch p := (keyPattern{before, after}); {
+	case isFixedKey(text) && len(rules.patterns) > 1:
+		return invalidKey(text, "the only --key, because a fixed key applies to every request")
+	case isFixedKey(text):
+		rules.fixed = text
 	case rules.Secret() && strings.Contains(text, namePlaceholder):
 		return invalidKey(text, "only {secret} in all patterns, or only {key}, because a tenant has one name")
 	case !found:
@@ -69,9 +73,15 @@ func (rules *Rules) add(text string) error {
 	return nil
 }
 
+// isFixedKey allows so few characters that a mistyped pattern, such as "X-Tenant" or "key.example.com", is not one.
+func isFixedKey(text string) bool {
+	return text != "" && len(text) <= maxBytes && strings.Trim(text, "abcdefghijklmnopqrstuvwxyz0123456789-") == ""
+}
+
 func invalidPattern(text string) error {
-	return invalidKey(text, "'/PREFIX/{key}/', 'HEADER: {key}', '?PARAMETER={key}' or '{key}.DOMAIN', "+
-		"or have {secret} instead, as in 'Authorization: {secret}' and 'Cookie: NAME={secret}'")
+	return invalidKey(text, "'/PREFIX/{key}/', 'HEADER: {key}', '?PARAMETER={key}' or '{key}.DOMAIN'; "+
+		"or have {secret} instead, as in 'Authorization: {secret}' and 'Cookie: NAME={secret}'; "+
+		"or be a fixed key of up to 200 lowercase letters, digits and hyphens")
 }
 
 func invalidKey(text, limit string) error {

@@ -1,13 +1,14 @@
 package keys
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 )
 
-// Placeholder returns "{key}" or "{secret}". All patterns have the same, because a key with two names could have two
-// owners.
-func (rules *Rules) Placeholder() string { return rules.placeholder }
+// Naming returns "{key}", "{secret}" or the fixed key. All patterns and all replicas of a service must have the same,
+// because a tenant with two names could have two owners.
+func (rules *Rules) Naming() string { return cmp.Or(rules.fixed, rules.placeholder) }
 
 // Secret reports whether the keys are secrets, which only the application may see.
 func (rules *Rules) Secret() bool { return rules.placeholder == secretPlaceholder }

@@ -1,0 +1,81 @@
+package proxy_test
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// startElection starts three replicas with a fixed key. The first is the leader.
+func (s *service) startElection() []*replica {
+	s.config.Keys, s.config.Keyless = []string{"main"}, nil
+	leader := s.start()
+	time.Sleep(time.Second)
+	require.Equal(s, 1, leader.keys(), "it must lead without a request")
+	return []*replica{leader, s.start(), s.start()}
+}
+
+func TestFixedKeyStaysWithItsLeaderWhileIdle(t *testing.T) {
+	inEveryMode(t, func(s *service) {
+		s.config.IdleTimeout = time.Second
+		replicas := s.startElection()
+		time.Sleep(time.Minute)
+		for _, r := range replicas {
+			require.True(s, r.ready(), r.name)
+			require.Equal(s, "200 r1", r.get("/any/path"))
+		}
+		require.EqualValues(s, 1, s.records("tenants/main")[0].Record.Epoch)
+	})
+}
+
+func TestFixedKeyFailsOverWithoutARequest(t *testing.T) {
+	inEveryMode(t, func(s *service) {
+		replicas := s.startElection()
+		replicas[0].store.Partition()
+		time.Sleep(s.config.TTL + time.Second)
+		require.Equal(s, 1, replicas[1].keys()+replicas[2].keys())
+	})
+}
+
+// The application's own check, in [service.use], fails the test if two replicas serve at once.
+func TestFixedKeySurvivesARollingDeployment(t *testing.T) {
+	inEveryMode(t, func(s *service) {
+		replicas := s.startElection()
+		var mu sync.Mutex
+		entries := slices.Clone(replicas) // of the load balancer
+		leaders := map[string]bool{}
+
+		var clients sync.WaitGroup
+		running, stop := context.WithCancel(s.Context())
+		for n := range 4 {
+			clients.Go(func() {
+				for ; sleep(running, 70*time.Millisecond); n++ {
+					mu.Lock()
+					via := entries[n%len(entries)]
+					mu.Unlock()
+					status, leader, _ := strings.Cut(via.get("/wait?200ms"), " ")
+					assert.Equal(s, "200", status, leader)
+					mu.Lock()
+					leaders[leader] = true
+					mu.Unlock()
+				}
+			})
+		}
+		for _, old := range replicas {
+			successor := s.start()
+			mu.Lock()
+			entries = append(entries[1:], successor)
+			mu.Unlock()
+			require.NoError(s, old.stop())
+		}
+		stop()
+		clients.Wait()
+		require.Greater(s, len(leaders), 1)
+	})
+}
