@@ -15,8 +15,10 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 
 def insert(rows, size):
-    return (f"WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {rows}) "
-            f"INSERT INTO ballast (v) SELECT randomblob({size}) FROM n")
+    return (
+        f"WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {rows}) "
+        f"INSERT INTO ballast (v) SELECT randomblob({size}) FROM n"
+    )
 
 
 # This program dies with uncommitted pages in the WAL.
@@ -29,7 +31,10 @@ WRITES = [
     ([insert(100, 5000)], "PRAGMA wal_checkpoint(PASSIVE)"),
     (["CREATE INDEX by_value ON ballast (substr(v, 1, 30))"], CRASH),
     ([insert(2, 1100000)], ""),
-    (["SAVEPOINT s", insert(150, 5000), "ROLLBACK TO s", insert(3, 100)], "PRAGMA wal_checkpoint(RESTART)"),
+    (
+        ["SAVEPOINT s", insert(150, 5000), "ROLLBACK TO s", insert(3, 100)],
+        "PRAGMA wal_checkpoint(RESTART)",
+    ),
     (["DELETE FROM ballast WHERE id % 2 = 0 OR length(v) > 5000"], "PRAGMA incremental_vacuum"),
     (["UPDATE ballast SET v = randomblob(length(v)) WHERE id % 3 = 0"], "VACUUM"),
     (["DROP INDEX by_value"], "PRAGMA wal_checkpoint(FULL)"),
@@ -42,7 +47,9 @@ WRITES[:0] = [([], "")] * 40
 
 def connect(path):
     db = sqlite3.connect(path, timeout=30, isolation_level=None)
-    db.executescript("PRAGMA synchronous = OFF; PRAGMA cache_size = 20")  # large transactions spill into the WAL
+    db.executescript(
+        "PRAGMA synchronous = OFF; PRAGMA cache_size = 20"
+    )  # large transactions spill into the WAL
     return db
 
 
@@ -64,7 +71,9 @@ def notes(db):
     """Returns None if the content is wrong."""
     try:
         rows = db.execute("SELECT body, digest FROM notes ORDER BY rowid").fetchall()
-        if db.execute("PRAGMA integrity_check").fetchone() == ("ok",) and (not rows or rows[-1][1] == digest(db)):
+        if db.execute("PRAGMA integrity_check").fetchone() == ("ok",) and (
+            not rows or rows[-1][1] == digest(db)
+        ):
             return [body for body, _ in rows]
     except sqlite3.DatabaseError as error:
         if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_CORRUPT:
@@ -91,14 +100,20 @@ def add_note(db, path, body):
 
 class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
-        path, event, result = self.headers["Leasenode-Database"], self.headers["Leasenode-Event"], []
+        path, event, result = (
+            self.headers["Leasenode-Database"],
+            self.headers["Leasenode-Event"],
+            [],
+        )
         body = self.rfile.read(int(self.headers["Content-Length"] or 0)).decode()
         if path and event != "stop":
             with closing(connect(path)) as db:
                 if event == "start":
                     start(db, self.headers["Leasenode-Key"])
                 elif self.command == "POST":
-                    with writers.setdefault(path, threading.Lock()):  # SQLite's own waiters poll, and can starve
+                    with writers.setdefault(
+                        path, threading.Lock()
+                    ):  # SQLite's own waiters poll, and can starve
                         add_note(db, path, body)
                 else:
                     db.execute("BEGIN")
