@@ -8,7 +8,9 @@ self.taken()             whether self.key is held at the node; await_free waits 
 """
 
 import asyncio
+import concurrent.futures
 import math
+import multiprocessing
 import pickle
 import queue
 import subprocess
@@ -73,6 +75,34 @@ class HolderTest(Case):
         ):
             with self.fails("INVALID"):
                 call()
+
+    def test_work_that_returns_an_unfinished_handle_fails(self):
+        finish = threading.Event()
+        pool = concurrent.futures.ThreadPoolExecutor()
+        thread = threading.Thread(target=finish.wait)
+        thread.start()
+        child = subprocess.Popen(["cat"], stdin=subprocess.PIPE)
+        handles = [pool.submit(finish.wait), thread, child]
+        try:
+            for handle in [*handles, multiprocessing.Process()]:
+                with self.fails("INVALID"):
+                    self.holder.run(self.key, lambda _: handle)
+        finally:
+            finish.set()
+            pool.shutdown()
+            thread.join()
+            child.communicate()
+        for handle in handles:
+            self.assertIs(self.holder.run(self.key, lambda _: handle), handle)
+
+    def test_async_work_that_returns_a_task_fails(self):
+        async def spawn(*_):
+            return asyncio.create_task(asyncio.Event().wait())
+
+        with self.fails("INVALID"):
+            asyncio.run(self.holder.run_async(self.key, spawn))
+        with self.fails("INVALID"):
+            asyncio.run(self.holder.scheduled(self.key, at_least=1)(spawn)())
 
     def test_suspend_fences_at_the_next_check(self):
         with self.fails("FENCED"), self.holder.lock(self.key) as lease:

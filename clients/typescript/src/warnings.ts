@@ -44,7 +44,7 @@ export class Warnings {
     if (lasted >= this.#outage.nextMs) {
       this.#outage.nextMs = lasted + Math.min(lasted, maxRepeatMs);
       this.#warn(
-        `the cluster has been unavailable for ${Math.round(lasted / 1000)} s; retrying. Latest error, from ${node}: ${error.message}`,
+        `the cluster has seemed unavailable for ${Math.round(lasted / 1000)} s; check its nodes, the network, and whether this process is short of CPU. Latest error, from ${node}: ${error.message}`,
       );
     }
   }
@@ -94,7 +94,7 @@ export class Warnings {
     this.#limited(
       'wait',
       maxRepeatMs,
-      `still waiting for ${JSON.stringify(key)}, which the same owner holds; locks are not reentrant`,
+      `still waiting for ${JSON.stringify(key)}, which the same owner holds, in this process or another; locks are not reentrant`,
     );
   }
 

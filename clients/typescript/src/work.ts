@@ -83,7 +83,7 @@ async function workOnce<T>(
   if (outcome.status === 'rejected') {
     throw outcome.reason;
   }
-  rejectGenerator(outcome.value);
+  rejectHandle(outcome.value);
   return outcome;
 }
 
@@ -94,15 +94,27 @@ function withWorkError(lease: Grant, fence: FencedError, thrown: unknown): Fence
   return new FencedError(lease.key, lease.epoch, fence.fenceReason, fence.fenceCause, cause);
 }
 
-function rejectGenerator(result: unknown): void {
+/** Throws if `result` stands for work that would continue after the release. */
+function rejectHandle(result: unknown): void {
   const isGenerator = Object.prototype.toString.call(result).endsWith('Generator]');
-  if (isGenerator) {
+  if (isGenerator || isActiveHandle(result)) {
+    const kind = isGenerator ? 'generator' : result?.constructor?.name;
     throw new InvalidError(
       'work',
-      'returned a generator, which would run after the release',
-      'complete when it returns',
+      `returned a ${kind}, which would run after the release`,
+      'complete when it returns: wait for the end, and stop when the signal is aborted',
     );
   }
+}
+
+/** Node.js gives `unref` to whatever keeps running: timers, servers, child processes and workers. */
+function isActiveHandle(result: unknown): boolean {
+  const handle = Object(result) as Record<string, unknown>;
+  if (!('unref' in handle) || typeof handle.unref !== 'function') {
+    return false;
+  }
+  const exited = (handle.exitCode ?? handle.signalCode ?? null) !== null || handle.threadId === -1;
+  return !exited;
 }
 
 /** Resolves to true once the lease is held, and to false if it cannot be or `stop` is aborted. */

@@ -6,6 +6,7 @@
 
 import assert from 'node:assert/strict';
 import { execFile } from 'node:child_process';
+import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
 import test, { after, before } from 'node:test';
 import { promisify } from 'node:util';
@@ -497,6 +498,26 @@ test('run rejects options and work that would defeat the lock', async () => {
     holder.run('misuse', () => {}, { atLeastMs: 1, reacquire: true }),
     { field: 'atLeastMs' },
   );
+});
+
+test('run rejects work that returns a handle, unless that has ended', async () => {
+  const { holder } = replica('r1', { ttl: longTtlMs });
+  const timer = setInterval(() => {}, 1000);
+  const child = execFile('cat');
+  const exited = once(child, 'exit');
+  try {
+    for (const handle of [timer, child]) {
+      await assert.rejects(
+        holder.run('handle', async () => handle),
+        { field: 'work' },
+      );
+    }
+  } finally {
+    clearInterval(timer);
+    child.kill();
+  }
+  await exited;
+  assert.equal(await holder.run('handle', () => child), child);
 });
 
 test('leases, results, events and errors can be logged as JSON', async () => {

@@ -223,7 +223,7 @@ class Core:
             return grant
 
         problem = f"{options.key!r} was granted too late to be used"
-        self.runtime.warn(f"{problem}: is the ttl too short?")
+        self.runtime.warn(f"{problem}: the cluster or this process is too slow for the ttl")
         releasing = self._start_release([grant])
         await asyncio.wait([releasing], timeout=RELEASE_TIMEOUT)
         raise LeaseError("LEASE_LOST", problem)

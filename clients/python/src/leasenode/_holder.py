@@ -208,8 +208,7 @@ class Holder:
                 run = Run(lease)
                 try:
                     with run.checked(sys._getframe()):
-                        result = work(lease)
-                        return require_finished(result, lease)  # rejects coroutines and generators
+                        return require_finished(work(lease), lease)
                 except Exception:
                     if reacquire and run.interruption():
                         continue  # the lease was fenced: regain it, and call work again
@@ -241,7 +240,7 @@ class Holder:
                 run = Run(lease)
                 try:
                     async with run.cancelling(sys._getframe()):
-                        return await work(lease)
+                        return require_finished(await work(lease), lease)
                 except Exception:
                     if reacquire and run.interruption():
                         continue  # the lease was fenced: regain it, and call work again

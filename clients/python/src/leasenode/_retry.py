@@ -166,4 +166,7 @@ class Endpoints:
             lasted = at - self._outage_began
             self._next_warning = at + min(lasted, MAX_WARNING_INTERVAL)
             urls = ", ".join(self.order)
-            self._warn(f"the cluster has been unavailable for {lasted:.0f} s at {urls}: {error}")
+            self._warn(
+                f"the cluster has seemed unavailable for {lasted:.0f} s; check its nodes, the "
+                f"network, and whether this process is short of CPU. At {urls}: {error}"
+            )

@@ -1,9 +1,15 @@
 """The decorator for scheduled jobs."""
 
+import asyncio
+import concurrent.futures
 import contextvars
 import functools
 import inspect
 import math
+import multiprocessing.process
+import subprocess
+import sys
+import threading
 from collections.abc import Callable, Coroutine
 from typing import Any, ParamSpec, TypeVar, overload
 
@@ -25,24 +31,36 @@ def current_lease() -> Lease:
 
 
 def require_finished(result: T, lease: Lease) -> T:
-    """Returns the result of a blocking work function, if the work is really done.
-
-    A coroutine or a generator is rejected, because it would run after the release.
-    """
+    """Returns the result of a work function, unless the work would continue after the release."""
     if inspect.iscoroutine(result):
         result.close()
         # The at_least option keeps the key held for a minimum time, so that the job does not run
         # twice. This job never started, so let the key be released at once.
         lease._grant.keep_until = -math.inf
-    deferred = (
-        inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result)
-    )
     require(
-        not deferred,
+        not is_unfinished(result),
         "work",
-        "finished when it returns, not an awaitable or a generator: see run_async",
+        f"finished when it returns, but its {type(result).__name__} is not: "
+        "wait for that in the work, and use run_async for a coroutine",
     )
     return result
+
+
+def is_unfinished(result: object) -> bool:
+    """Reports whether result is a handle to work that has not ended."""
+    greenlet = sys.modules.get("greenlet")  # of gevent and eventlet
+    match result:
+        case concurrent.futures.Future() | asyncio.Future():
+            return not result.done()
+        case threading.Thread():
+            return result.ident is None or result.is_alive()
+        case multiprocessing.process.BaseProcess():
+            return result.exitcode is None
+        case subprocess.Popen():
+            return result.poll() is None
+        case _ if greenlet and isinstance(result, greenlet.greenlet):
+            return not result.dead
+    return inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result)
 
 
 class Scheduled:
@@ -77,7 +95,7 @@ class Scheduled:
             try:
                 async with self._lock(*args, **kwargs) as lease:
                     context_token = _lease.set(lease)
-                    return await job(*args, **kwargs)
+                    return require_finished(await job(*args, **kwargs), lease)
             except HeldError:
                 if context_token:  # the error is from the job itself, not from its lock
                     raise

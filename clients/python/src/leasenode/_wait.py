@@ -213,6 +213,6 @@ class Wait:
             return
         if error.record.owner == (self._request.body or {}).get("owner"):
             self._transport.warn_of_self_wait(
-                f"still waiting for {error.record.key!r}, which the same owner holds; "
-                "locks are not reentrant"
+                f"still waiting for {error.record.key!r}, which the same owner holds, "
+                "in this process or another; locks are not reentrant"
             )
