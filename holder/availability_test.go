@@ -27,7 +27,7 @@ func wantLogged(t *testing.T, log *logtest.Buffer, times int, words string) {
 	}
 }
 
-const outageWarning = "level=WARN msg=\"the cluster is unavailable: no node responds, or there is no leader"
+const outageWarning = "level=WARN msg=\"the cluster seems unavailable; check its nodes, the network, and whether this process is short of CPU"
 
 func TestRenewTimeoutIsLogged(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {

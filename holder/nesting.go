@@ -92,8 +92,8 @@ func (q *acquisition) warnOfSelfWait(err error) {
 	}
 	warn := q.holder.warnings.selfWait.allow(selfWaitWarnInterval)
 	if warn {
-		q.holder.log.Warn("still waiting for a key that the same owner holds; locks are not reentrant",
-			"key", q.req.Key)
+		q.holder.log.Warn("still waiting for a key that the same owner holds, in this process or another; "+
+			"locks are not reentrant", "key", q.req.Key)
 	}
 }
 

@@ -139,7 +139,8 @@ type FenceCause string
 
 // Fence causes.
 const (
-	// CauseUnreachable means that the store did not respond to renewals in time.
+	// CauseUnreachable means that no response to a renewal was processed in time. The cause may be
+	// the store, the network, or a lack of CPU in this process.
 	CauseUnreachable FenceCause = "unreachable"
 	// CauseRejected means that the store rejected the last renewal without ending the lease, for
 	// example because the client lost its permission. See [FencedError.Rejection].

@@ -111,5 +111,6 @@ func (a *Availability) Failed(addr string, err error) {
 	if len(a.endpoints) > 0 {
 		about = append(about, "endpoints", strings.Join(a.endpoints, ", "))
 	}
-	a.Log.Warn("the cluster is unavailable: no node responds, or there is no leader; retrying", about...)
+	a.Log.Warn("the cluster seems unavailable; check its nodes, the network, and whether this process is short of CPU",
+		about...)
 }
