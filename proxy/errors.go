@@ -23,7 +23,7 @@ const (
 
 var (
 	errBadBody     = errors.New("the request body cannot be read")
-	errOtherKeys   = errors.New("the replicas disagree about the key; give them all the same --key")
+	errOtherKeys   = errors.New("the replicas disagree about the key; give them all the same --key and --keyless")
 	errStartFailed = errors.New("the application has failed to start the key")
 	errUnreachable = errors.New("the exchange with the application has failed")
 )

@@ -187,6 +187,8 @@ func fateOfTenants(v health.Verdict) string {
 		return "move to peers"
 	case v.State == health.Degraded:
 		return "stay, because peers may have or get the same fault; if only this replica is broken, stop it"
+	case v.Reason.Has(health.Cluster):
+		return "move when their leases expire"
 	default:
 		return "stay for now"
 	}

@@ -71,7 +71,7 @@ func (p *proxy) logFailedCheck(err error) {
 		p.Log.Warn("the health check fails; correct --health, or omit it if the application has no such check", "error", err)
 		return
 	}
-	p.Log.Warn("the application fails its health check; it must listen on --upstream, or else on $PORT",
+	p.Log.Warn("the application does not respond yet; it must listen on --upstream, or else on $PORT",
 		"upstream", p.Upstream, "error", err)
 }
 
