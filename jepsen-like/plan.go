@@ -13,7 +13,11 @@ import (
 // Some faults need chaosnode, a test build of leasenode. "--faults clock-fast" therefore selects it, whereas
 // "--faults all" runs leasenode, and lists clock-fast as omitted.
 func (c *runConfig) plan() error {
-	kinds, err := nemesis.Parse(c.faults)
+	words := c.faults
+	if c.hasApplication() && c.hasFaultWord(string(nemesis.Partition)) {
+		words = append(slices.Clone(words), string(nemesis.PartitionOwner))
+	}
+	kinds, err := nemesis.Parse(words)
 	if err != nil {
 		return usagef("--faults: %v", err)
 	}

@@ -88,7 +88,8 @@ pass --node chaosnode. Otherwise it runs leasenode, and omits these faults from 
 "process".
 
 Owner faults apply to COMMAND or --workload-command. Each runs at least once, and they
-repeat until --time is over. Any other faults take its first half.
+repeat until --time is over. Any other faults take its first half. With such a program,
+the group partition includes partition-owner.
 
 Exit codes: 0 all checks passed, 1 violation, 2 usage error, 3 harness error or
 inconclusive check.`,

@@ -162,6 +162,23 @@ func TestNodeBinarySelection(t *testing.T) {
 	}
 }
 
+func TestPartitionIncludesTheApplication(t *testing.T) {
+	for line, want := range map[string][]nemesis.Kind{
+		"--faults partition":                        nil,
+		"--faults partition --workload-command app": {nemesis.PartitionOwner},
+		"--faults isolate --workload-command app":   nil,
+	} {
+		s := settings{}
+		flags := pflag.NewFlagSet("", pflag.ContinueOnError)
+		s.define(flags)
+		require.NoError(t, flags.Parse(strings.Fields(line)))
+		c, err := s.resolve(flags)
+		require.NoError(t, err)
+		require.Equal(t, want, c.schedule.Takeovers, line)
+		require.NotEmpty(t, c.schedule.Steps, line)
+	}
+}
+
 func TestOwnerFaultNamedBesideAllRequiresAService(t *testing.T) {
 	s := settings{}
 	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
