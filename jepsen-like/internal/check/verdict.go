@@ -163,7 +163,7 @@ func (v Verdict) Headline() string {
 	case cluster.Status() == Unknown && application.Status() == Pass:
 		text = ofCluster + "; " + text
 	}
-	if v.Data == "" {
+	if v.Data == "" && len(application.Checks) > 0 {
 		text += "; the application's data was not checked"
 	}
 	return text

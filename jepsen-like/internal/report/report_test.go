@@ -103,7 +103,7 @@ func TestReportOfPassingRun(t *testing.T) {
 	}
 	for _, want := range []string{
 		">PASS</div>",
-		"data was not checked",
+		"the cluster passed its lease checks",
 		"changes of owner",
 		"tenant-3/orders",
 		"isolate one",

@@ -20,10 +20,10 @@ func (s *Service) addKey(ctx context.Context) error {
 
 	// Read first, to catch a service that goes on remembering that the key did not exist.
 	if err := s.retryUntilServed(ctx, k, s.read); err != nil {
-		return fmt.Errorf("check --read, which must respond 2xx or 404 for a new key: %w", err)
+		return fmt.Errorf("--read of a new key got no 2xx or 404: %w", err)
 	}
 	if err := s.retryUntilServed(ctx, k, s.append); err != nil {
-		return fmt.Errorf("check --append: %w", err)
+		return fmt.Errorf("--append got no 2xx: %w", err)
 	}
 
 	// A lease protects this key if it is the only new one, the only one at all, or named after the key.
@@ -38,7 +38,7 @@ func (s *Service) addKey(ctx context.Context) error {
 	}
 
 	if err := s.retryUntilServed(ctx, k, s.readNonEmpty); err != nil {
-		return fmt.Errorf("check --read: %w", err)
+		return fmt.Errorf("--read did not return the appended value: %w", err)
 	}
 	return nil
 }

@@ -142,7 +142,7 @@ func (r *replica) start(ctx context.Context) (err error) {
 		return err
 	})
 	if err != nil {
-		return fmt.Errorf("%s must listen on {listen} or $PORT: %w\n%s", r.name, err, r.process.LastLines(5))
+		return fmt.Errorf("%s did not listen on {listen} or $PORT: %w\n%s", r.name, err, r.process.LastLines(5))
 	}
 	r.scanProcesses()
 	r.inRotation.Store(true)
