@@ -41,7 +41,7 @@ func (t *chaosRun) runClusterFaults(ctx context.Context, sys system) error {
 	})
 
 	// Evict the built-in holders and retire their keys. A user's workload is spared that.
-	if len(t.runConfig.workloadArgs) == 0 && t.holders > 0 {
+	if !t.hasWorkload() && t.holders > 0 {
 		tasks.Go(func() {
 			workload.Administer(loadCtx, workload.AdministerOptions{
 				Seed:      t.seed,
@@ -69,8 +69,11 @@ func (t *chaosRun) runClusterFaults(ctx context.Context, sys system) error {
 
 	until := t.now() + t.schedule.Time
 	err := nemesis.Run(ctx, t.schedule, target{sys, t.processes}, nemesis.Hooks{
-		Now:    t.now,
-		Healed: t.measureRecovery,
+		Now: t.now,
+		Healed: func(ctx context.Context, healed time.Duration) {
+			t.measureRecovery(ctx, healed)
+			t.processes.restartExited()
+		},
 		Fault: func(f history.Fault) {
 			t.recorder.AddFault(f)
 			t.printProgress(until, f.Kind+" "+strings.Join(f.Targets, ","))
@@ -96,7 +99,7 @@ func (t *chaosRun) hasEvidence() bool {
 	if t.clients > 0 && !hasStaleRead {
 		return false
 	}
-	builtInHoldersContend := t.holders >= 2 && len(t.workloadArgs) == 0
+	builtInHoldersContend := t.holders >= 2 && !t.hasWorkload()
 	return !builtInHoldersContend || writerChanged(run.Writes)
 }
 

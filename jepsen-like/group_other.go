@@ -5,11 +5,16 @@ package main
 import (
 	"errors"
 	"os/exec"
+	"strings"
 )
+
+// shellArgs splits command on spaces, because there is no POSIX shell.
+func shellArgs(command string) []string { return strings.Fields(command) }
 
 func ownGroup(*exec.Cmd) {}
 
-func pauseGroup(*exec.Cmd) error         { return errors.ErrUnsupported }
-func resumeGroup(*exec.Cmd) error        { return nil }
+func pauseTree(*exec.Cmd) error          { return errors.ErrUnsupported }
+func resumeTree(*exec.Cmd) error         { return nil }
 func terminateGroup(cmd *exec.Cmd) error { return cmd.Process.Kill() }
-func killAll(cmd *exec.Cmd) error        { return cmd.Process.Kill() }
+func killGroup(cmd *exec.Cmd) error      { return cmd.Process.Kill() }
+func killTree(cmd *exec.Cmd) error       { return cmd.Process.Kill() }

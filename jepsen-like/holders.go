@@ -1,8 +1,6 @@
 package main
 
 import (
-	"bufio"
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -17,6 +15,7 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
+	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
 
 // This file runs the holder processes, which are either built-in holders or instances of the user's workload.
@@ -26,12 +25,15 @@ import (
 // stopTimeout is the grace period between SIGTERM and SIGKILL.
 const stopTimeout = 5 * time.Second
 
+// restartInterval is the least time between two starts of a holder that keeps exiting.
+const restartInterval = time.Second
+
 // holderSpec describes how to start a holder process.
 type holderSpec struct {
 	name string
 	args []string // the first is the executable
 	env  []string // added to the harness's environment
-	log  string   // the file for its standard error
+	log  string   // the file for all its output other than reports
 
 	partition func() (heal func()) // disconnects it from the cluster
 }
@@ -41,21 +43,24 @@ type holderSpec struct {
 type holderSet struct {
 	now    func() time.Duration
 	sink   interface{ AddEvent(history.NodeEvent) }
-	onLine func(holder string, line workload.Line) // receives each line that a holder reports
+	ledger *workload.Ledger // receives the holders' reports
+	key    func() string    // returns the key of reports that name none
 
 	running []*holderProcess
+	notes   []string // the problems that [holderSet.finish] has tolerated
 }
 
 // holderProcess is a started holder.
 type holderProcess struct {
-	name        string
-	spec        holderSpec
-	cmd         *exec.Cmd
-	stdin       io.Closer
-	log         *os.File
-	started     chan struct{} // closed at its first output, or at EOF
-	done        chan struct{} // closed once it has exited and its output is consumed
-	protocolErr error         // its output was not a valid report; read after done
+	name          string
+	spec          holderSpec
+	cmd           *exec.Cmd
+	stdin         io.Closer
+	stdout        io.ReadCloser
+	log           *os.File
+	startedAt     time.Duration
+	done          chan struct{} // closed once it has exited and its output is consumed
+	invalidReport error         // the first line that only began like a report; read after done
 
 	mu             sync.Mutex
 	terminating    bool  // the harness is ending it
@@ -63,53 +68,60 @@ type holderProcess struct {
 	unexpectedExit error // why it exited, if the harness did not end it; read after done
 }
 
-// start starts a holder process, and consumes its output in the background.
+// start starts a holder process, and adds it to the set.
 func (set *holderSet) start(spec holderSpec) error {
+	hp, err := set.launch(spec)
+	if err == nil {
+		set.running = append(set.running, hp)
+	}
+	return err
+}
+
+// launch starts a holder process, and consumes its output in the background.
+func (set *holderSet) launch(spec holderSpec) (*holderProcess, error) {
 	hp := &holderProcess{
-		name:    spec.name,
-		spec:    spec,
-		cmd:     exec.Command(spec.args[0], spec.args[1:]...),
-		started: make(chan struct{}),
-		done:    make(chan struct{}),
+		name:      spec.name,
+		spec:      spec,
+		cmd:       exec.Command(spec.args[0], spec.args[1:]...),
+		startedAt: set.now(),
+		done:      make(chan struct{}),
 	}
 	hp.cmd.Env = append(os.Environ(), spec.env...)
 	ownGroup(hp.cmd)
 	var err error
 	hp.log, err = os.OpenFile(spec.log, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
 	if err != nil {
-		return err
+		return nil, err
 	}
 
 	hp.cmd.Stderr = hp.log
-	stdout, err := hp.cmd.StdoutPipe()
+	hp.stdout, err = hp.cmd.StdoutPipe()
 	if err != nil {
-		return errors.Join(err, hp.log.Close())
+		return nil, errors.Join(err, hp.log.Close())
 	}
 	hp.stdin, err = hp.cmd.StdinPipe()
 	if err != nil {
-		return errors.Join(err, hp.log.Close())
+		return nil, errors.Join(err, hp.log.Close())
 	}
 
 	if err := hp.cmd.Start(); err != nil {
-		return errors.Join(fmt.Errorf("start %s: %w", strings.Join(spec.args, " "), err), hp.log.Close())
+		return nil, errors.Join(fmt.Errorf("start %s: %w", strings.Join(spec.args, " "), err), hp.log.Close())
 	}
-	set.running = append(set.running, hp)
 	set.recordEvent(hp, "started", "")
-	go set.readReports(hp, stdout) // joined by done
-	return nil
+	go set.readReports(hp) // joined by done
+	return hp, nil
 }
 
 // readReports consumes a holder's output until it exits.
-func (set *holderSet) readReports(hp *holderProcess, pipe io.Reader) {
+func (set *holderSet) readReports(hp *holderProcess) {
 	defer close(hp.done)
-	stdout := bufio.NewReader(pipe)
-	_, _ = stdout.Peek(1) // wait for the first output; Scan reports any error
-	close(hp.started)
-	hp.protocolErr = workload.Scan(stdout, func(line workload.Line) { set.onLine(hp.name, line) })
-	if hp.protocolErr != nil {
-		hp.protocolErr = fmt.Errorf("%s: invalid workload output: %w", hp.name, hp.protocolErr)
-		_, _ = io.Copy(io.Discard, stdout) // so that its writes do not block
-	}
+	hp.invalidReport = workload.Scan(hp.stdout, hp.log, func(line workload.Line) {
+		if line.EpochOnly {
+			line.Grant.Key = set.key()
+			line.At = reporter.Now()
+		}
+		set.ledger.Take(hp.name, line)
+	})
 
 	err := hp.cmd.Wait()
 	hp.mu.Lock()
@@ -121,7 +133,7 @@ func (set *holderSet) readReports(hp *holderProcess, pipe io.Reader) {
 		}
 	}
 
-	detail := "stopped by the harness"
+	detail := history.StoppedByHarness
 	if hp.unexpectedExit != nil {
 		detail = hp.unexpectedExit.Error()
 	}
@@ -148,9 +160,9 @@ func (hp *holderProcess) setPaused(set *holderSet, paused bool) error {
 	if hp.hasExited() || hp.paused == paused {
 		return nil
 	}
-	signal, what := resumeGroup, "continued"
+	signal, what := resumeTree, "continued"
 	if paused {
-		signal, what = pauseGroup, "stopped"
+		signal, what = pauseTree, "stopped"
 	}
 	if err := signal(hp.cmd); err != nil {
 		return fmt.Errorf("%s could not be %s: %w", hp.name, what, err)
@@ -169,31 +181,46 @@ func (hp *holderProcess) hasExited() bool {
 	}
 }
 
-// allStarted reports whether every holder has printed something or exited.
-func (set *holderSet) allStarted() bool {
-	for _, hp := range set.running {
-		select {
-		case <-hp.started:
-		default:
-			return false
-		}
-	}
-	return true
+// allExited reports whether no holder is left.
+func (set *holderSet) allExited() bool {
+	return !slices.ContainsFunc(set.running, func(hp *holderProcess) bool { return !hp.hasExited() })
 }
 
-// stop terminates all holders and waits for them. It returns their protocol errors and unexpected
-// exits.
+// restartExited does what a service manager would, because a leader may exit when it loses its lease. If it cannot
+// restart a holder, it tries again at the next call.
+func (set *holderSet) restartExited() {
+	if !set.ledger.ReportsOnlyWrites() {
+		return
+	}
+	for n, hp := range set.running {
+		if !hp.hasExited() || set.now() < hp.startedAt+restartInterval {
+			continue
+		}
+		next, err := set.launch(hp.spec)
+		if err == nil {
+			set.running[n] = next
+			err = set.finish(hp, time.Now())
+		}
+		set.note(err)
+	}
+}
+
+// note adds err to set.notes, unless it is nil or known.
+func (set *holderSet) note(err error) {
+	if err != nil && !slices.Contains(set.notes, err.Error()) {
+		set.notes = append(set.notes, err.Error())
+	}
+}
+
+// stop terminates all holders, and returns the errors of [holderSet.finish].
 func (set *holderSet) stop() error {
-	// If the run was interrupted early, a holder may not have printed its header line yet. Terminating it now
-	// would look like a protocol error, so wait for that line.
-	poll(context.Background(), stopTimeout, set.allStarted)
 	for _, hp := range set.running {
 		hp.signalExit(terminateGroup)
 	}
 	deadline := time.Now().Add(stopTimeout)
 	var errs []error
 	for _, hp := range set.running {
-		errs = append(errs, hp.wait(deadline))
+		errs = append(errs, set.finish(hp, deadline))
 	}
 	return errors.Join(errs...)
 }
@@ -204,28 +231,41 @@ func (hp *holderProcess) signalExit(signal func(*exec.Cmd) error) {
 	defer hp.mu.Unlock()
 	hp.terminating = !hp.hasExited()
 	if hp.terminating {
-		_ = resumeGroup(hp.cmd) // a paused process would not handle SIGTERM
+		_ = resumeTree(hp.cmd) // a paused process would not handle SIGTERM
 		_ = signal(hp.cmd)
 	}
 	_ = hp.stdin.Close()
 }
 
-// wait waits for the process to exit, and kills it at the deadline. It returns its protocol error
-// and unexpected exit.
-func (hp *holderProcess) wait(deadline time.Time) error {
+// finish waits for a process to exit, and kills it at the deadline.
+//
+// An invalid report or an unexpected exit is an error, because the holder's reports are then incomplete. A workload
+// that reports only writes claims nothing that a missing line could falsify, so it only gets a note.
+func (set *holderSet) finish(hp *holderProcess, deadline time.Time) error {
 	select {
 	case <-hp.done:
 	case <-time.After(time.Until(deadline)):
-		_ = killAll(hp.cmd)
+		hp.signalExit(killTree)
+		_ = hp.stdout.Close() // a daemon that it has started may keep the pipe open
 		<-hp.done
 	}
-	_ = killAll(hp.cmd) // leftover children
-	err := errors.Join(hp.protocolErr, hp.log.Close())
-	if hp.unexpectedExit != nil {
-		err = errors.Join(err,
-			fmt.Errorf("%s exited unexpectedly: %w (see %s)", hp.name, hp.unexpectedExit, filepath.Base(hp.log.Name())))
+	_ = killGroup(hp.cmd) // leftover children
+
+	var problems []error
+	if hp.invalidReport != nil {
+		problems = append(problems, fmt.Errorf("%s printed an invalid report: %w", hp.name, hp.invalidReport))
 	}
-	return err
+	if hp.unexpectedExit != nil {
+		problems = append(problems,
+			fmt.Errorf("%s exited by itself: %w (see holders/%s)", hp.name, hp.unexpectedExit, filepath.Base(hp.spec.log)))
+	}
+	if !set.ledger.ReportsOnlyWrites() {
+		return errors.Join(errors.Join(problems...), hp.log.Close())
+	}
+	for _, problem := range problems {
+		set.note(problem)
+	}
+	return hp.log.Close()
 }
 
 // disable partitions, pauses, terminates or kills the named holder, and returns a function that undoes that.
@@ -246,11 +286,11 @@ func (set *holderSet) disable(name string, kind nemesis.Kind) (heal func() error
 	case nemesis.TerminateOwner:
 		hp.signalExit(terminateGroup)
 	default:
-		hp.signalExit(killAll)
+		hp.signalExit(killTree)
 	}
 
 	// The process is exiting, so healing starts a new one. That changes the holders' indexes.
 	set.running = slices.Delete(set.running, n, n+1)
-	err = hp.wait(time.Now().Add(stopTimeout))
+	err = set.finish(hp, time.Now().Add(stopTimeout))
 	return func() error { return set.start(hp.spec) }, err
 }

@@ -20,10 +20,10 @@ func TestStopKillsEveryHolderThatIgnoresSIGTERM(t *testing.T) {
 	t.Parallel()
 	// The script ignores SIGTERM, and then reports a lease on a key with its own name, to show that it is
 	// ready.
-	const script = `trap '' TERM; echo leasenode-workload 1; echo "held 1 1 2 $0"; sleep 120`
+	const script = `trap '' TERM; echo "held 1 1 2 $0"; sleep 120`
 	recorder := history.NewRecorder(nil)
 	ledger := workload.NewLedger(0, recorder)
-	holders := &holderSet{now: reporter.Now, sink: recorder, onLine: ledger.Take}
+	holders := &holderSet{now: reporter.Now, sink: recorder, ledger: ledger}
 	for _, name := range []string{"h1", "h2"} {
 		spec := holderSpec{name: name, args: []string{"sh", "-c", script, name}, log: filepath.Join(t.TempDir(), "log")}
 		require.NoError(t, holders.start(spec))

@@ -16,7 +16,7 @@
 //
 //   - Built-in holders: processes that contend for leases, write to a file that rejects outdated epochs (the
 //     fenced resource), and report both on standard output.
-//   - A workload: the user's own program, from --workload-command, which reports in the same way.
+//   - A workload: the user's own program, from --workload-command, which reports at least the epoch of each write.
 //   - A service: the user's HTTP server, from the command after "--", which is judged by its responses.
 //
 // The last two are applications. They also get owner faults, which disable the current owner of a key so that

@@ -77,6 +77,9 @@ COMMAND starts a replica of your service. The harness runs three, appends and re
 through all of them, and checks that none is lost, duplicated or stale. Its arguments can
 contain {endpoints}, {listen}, {port}, {advertise}, {dir} and {name}.
 
+--workload-command starts a leader that serves no requests. It prints "wrote EPOCH" for
+each action, and the harness checks that it stops when it loses its lease.
+
 The output directory contains the history, the node logs and report.html.
 The same seed produces the same schedule of faults and operations.
 
@@ -98,7 +101,7 @@ inconclusive check.`,
   leasenode-chaos --nodes 5 --faults partition,kill-leader --out /tmp/run
   leasenode-chaos --node chaosnode                    # include clock and disk faults
   leasenode-chaos --check /tmp/run                    # check a saved run
-  leasenode-chaos --workload-command './app --serve'  # test your own workload`,
+  leasenode-chaos --workload-command 'leasenode lock job -- ./job.sh'  # test your own leader`,
 		Args:          cobra.ArbitraryArgs,
 		SilenceErrors: true,
 		SilenceUsage:  true,

@@ -71,7 +71,7 @@ func runOnce(ctx context.Context, out io.Writer, c runConfig) (result, error) {
 		recorder:  recorder,
 		ledger:    workload.NewLedger(origin, recorder),
 	}
-	t.processes = &holderSet{now: t.now, sink: recorder, onLine: t.ledger.Take}
+	t.processes = &holderSet{now: t.now, sink: recorder, ledger: t.ledger}
 	began := time.Now()
 	err = t.run(ctx)
 	recorder.SetInfo(t.info(began))
@@ -101,7 +101,7 @@ func (t *chaosRun) info(began time.Time) history.Info {
 	if len(t.omitted) > 0 {
 		info.Options[optionOmitted] = omittedText(t.omitted)
 	}
-	if t.workloadCommand != "" {
+	if t.hasWorkload() {
 		info.Options[optionWorkload] = t.workloadCommand
 	}
 	if t.hasService() {
@@ -143,11 +143,10 @@ func (t *chaosRun) runOn(ctx context.Context, sys system) error {
 		return err
 	}
 	defer closeWatched()
-	if err := t.startHolders(sys); err != nil {
+	if err := t.startHolders(ctx, sys); err != nil {
 		return errors.Join(err, t.processes.stop())
 	}
 
-	poll(ctx, startTimeout, t.processes.allStarted) // the faults would otherwise miss a program that starts slowly
 	var runErr error
 	if t.hasService() {
 		runErr = t.testService(ctx, sys)
@@ -157,6 +156,7 @@ func (t *chaosRun) runOn(ctx context.Context, sys system) error {
 
 	t.interrupted = ctx.Err() != nil
 	runErr = errors.Join(runErr, t.processes.stop())
+	t.warnings = append(t.warnings, t.processes.notes...)
 	t.ledger.Close()
 	if t.broken == "" { // a node with an injected bug may never report a digest
 		t.recordFinalDigests(ctx, sys.Endpoints())
@@ -239,7 +239,8 @@ func (s *probeSink) AddRecovery(r history.Recovery) {
 }
 
 // startHolders starts the built-in holders or the user's workload.
-func (t *chaosRun) startHolders(sys system) error {
+func (t *chaosRun) startHolders(ctx context.Context, sys system) error {
+	t.processes.key = sync.OnceValue(func() string { return t.findWorkloadKey(ctx, sys) })
 	for _, dir := range []string{"holders", "resource"} {
 		if err := os.MkdirAll(filepath.Join(t.dir, dir), 0o755); err != nil {
 			return err
@@ -254,5 +255,36 @@ func (t *chaosRun) startHolders(sys system) error {
 			return err
 		}
 	}
+	if t.hasWorkload() {
+		return t.awaitReport(ctx)
+	}
 	return nil
+}
+
+// reportHelp says what a workload must print.
+const reportHelp = `For each action, the leader must print and flush a line with its epoch on standard output, such as
+  wrote 7
+Under "leasenode lock", that is: echo "wrote $LEASENODE_EPOCH"`
+
+// quietStart is how long a workload may be silent before the user is told what the harness is waiting for.
+const quietStart = 2 * time.Second
+
+// awaitReport waits until any instance of the workload has reported. Standbys print nothing, so it cannot wait for
+// all. Nor does a lease without a report prove a mistake: a program may start slowly after acquiring it.
+func (t *chaosRun) awaitReport(ctx context.Context) error {
+	settled := func() bool { return t.ledger.HasReports() || t.processes.allExited() }
+	if !poll(ctx, min(quietStart, t.recovery), settled) && ctx.Err() == nil {
+		fmt.Fprintf(t.out, "waiting up to %v for the workload to print a line such as \"wrote 7\"\n", t.recovery)
+		poll(ctx, t.recovery-quietStart, settled)
+	}
+	switch {
+	case t.ledger.HasReports():
+		return nil
+	case ctx.Err() != nil:
+		return fmt.Errorf("interrupted before the workload reported: %w", context.Cause(ctx))
+	case t.processes.allExited():
+		return fmt.Errorf("the workload exited without a report. %s", reportHelp)
+	default:
+		return fmt.Errorf("the workload printed no report within %v (--recovery). %s", t.recovery, reportHelp)
+	}
 }

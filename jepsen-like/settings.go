@@ -86,7 +86,7 @@ func (s *settings) define(flags *pflag.FlagSet) {
 	flags.IntVar(&s.holders, "holders", 3, "number of built-in holders, or of instances of --workload-command")
 	flags.IntVar(&s.keys, "keys", 4, "number of keys that clients contend for at a time, or 16 for a service")
 	flags.StringVar(&s.workloadCommand, "workload-command", "",
-		"command to run instead of the built-in holders, split on spaces; see docs/guides/chaos-testing.md")
+		"shell command to run instead of the built-in holders; see docs/guides/chaos-testing.md")
 
 	flags.StringVar(&s.node, "node", "",
 		"node binary: leasenode or chaosnode (default: leasenode, unless --faults or --broken requires chaosnode)")
@@ -102,7 +102,7 @@ func (s *settings) define(flags *pflag.FlagSet) {
 		"inject a bug into the nodes, to test the checkers: "+strings.Join(brokenNames(), ", "))
 
 	flags.DurationVar(&s.recovery, "recovery", 20*time.Second,
-		"time within which every node must serve requests after faults heal")
+		"time within which every node must serve requests after faults heal, and a workload must start")
 	flags.StringVar(&s.checkDir, "check", "", "check the saved run in this directory")
 }
 
@@ -111,7 +111,6 @@ type runConfig struct {
 	settings
 	schedule     nemesis.Schedule
 	omitted      []nemesis.Kind // faults that the node binary does not support
-	workloadArgs []string       // --workload-command; nil for the built-in holders
 	serviceKeys  int            // --keys for the clients of a service
 	servicePause time.Duration  // --pause for the clients of a service
 	binary       string         // of the nodes
@@ -120,7 +119,7 @@ type runConfig struct {
 
 // resolve validates the settings and applies defaults.
 func (s settings) resolve(flags *pflag.FlagSet) (runConfig, error) {
-	c := runConfig{settings: s, workloadArgs: strings.Fields(s.workloadCommand)}
+	c := runConfig{settings: s}
 	if c.seed == 0 {
 		c.seed = uint64(time.Now().UnixNano() % 1_000_000) // short enough to type
 	}
@@ -173,8 +172,11 @@ func (c *runConfig) applyServiceDefaults(flags *pflag.FlagSet) {
 // hasService reports whether the run tests a user's HTTP service.
 func (c *runConfig) hasService() bool { return c.command != nil }
 
+// hasWorkload reports whether the run tests a user's workload command.
+func (c *runConfig) hasWorkload() bool { return c.workloadCommand != "" }
+
 // hasApplication reports whether the run tests a user's program: a service or a workload command.
-func (c *runConfig) hasApplication() bool { return c.hasService() || len(c.workloadArgs) > 0 }
+func (c *runConfig) hasApplication() bool { return c.hasService() || c.hasWorkload() }
 
 func (c *runConfig) validate(flags *pflag.FlagSet) error {
 	if err := c.validateNumbers(); err != nil {
@@ -185,7 +187,7 @@ func (c *runConfig) validate(flags *pflag.FlagSet) error {
 		return usagef("%v", c.api.Validate())
 	case c.store.Validate() != nil:
 		return usagef("%v", c.store.Validate())
-	case c.hasService() && (len(c.workloadArgs) > 0 || flags.Changed("holders")):
+	case c.hasService() && (c.hasWorkload() || flags.Changed("holders")):
 		return usagef("a service replaces --holders and --workload-command")
 	case !c.hasService() && slices.ContainsFunc([]string{"append", "read", "header", "adapter", "store"}, flags.Changed):
 		return usagef("missing the command that starts a replica: add -- COMMAND ARG...")
@@ -205,8 +207,8 @@ func (c *runConfig) validate(flags *pflag.FlagSet) error {
 		return usagef("--broken is %q: it must be one of %s", c.broken, strings.Join(brokenNames(), ", "))
 	case c.broken != "" && c.node == realNode:
 		return usagef("--broken requires --node chaosnode")
-	case len(c.workloadArgs) > 0 && c.holders == 0:
-		return usagef("--workload-command requires at least one holder")
+	case c.hasWorkload() && c.holders < 2:
+		return usagef("--workload-command requires at least two --holders, so that one can take over")
 	}
 	return nil
 }

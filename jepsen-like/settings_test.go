@@ -38,7 +38,7 @@ func TestUsage(t *testing.T) {
 		"--faults clock --node leasenode":       "require chaosnode",
 		"--faults kill-snapshot --node leasenode":  "[kill-snapshot] require chaosnode",
 		"--faults kill-owner":                      "require a service",
-		"--workload-command true --holders 0":      "at least one holder",
+		"--workload-command true --holders 1":      "at least two --holders",
 		"--faults store-slow":                      "requires a --store",
 		"--store s3://bucket":                      `--store is "s3://bucket"`,
 		"--store dir":                              "missing the command",

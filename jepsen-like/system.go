@@ -12,6 +12,7 @@ import (
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/jepsen-like/internal/cluster"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
+	"github.com/leasenode/leasenode/lease"
 )
 
 // system is the cluster under test. Its operator acts as an administrator: it removes members when a fault asks
@@ -60,6 +61,25 @@ func (t *chaosRun) startCluster(ctx context.Context) (system, error) {
 // workloadKey is the key that the instances of the user's workload contend for.
 const workloadKey = keyPrefix + "w1"
 
+// findWorkloadKey returns the key of a workload whose reports name none. That is workloadKey, unless the workload
+// ignores it and has acquired exactly one key of its own.
+func (t *chaosRun) findWorkloadKey(ctx context.Context, sys system) string {
+	ctx, cancel := context.WithTimeout(ctx, t.recovery)
+	defer cancel()
+	// After an error, findVictim reports that workloadKey is not held.
+	page, _ := sys.client.List(ctx, lease.ListRequest{PageSize: lease.MaxPageSize})
+	var keys []string
+	for _, result := range page.Results {
+		if key := result.Record.Key; key == workloadKey || !strings.HasPrefix(key, keyPrefix) {
+			keys = append(keys, key)
+		}
+	}
+	if len(keys) != 1 {
+		return workloadKey
+	}
+	return keys[0]
+}
+
 // heldKeys returns the keys of the built-in holders.
 func heldKeys() []string {
 	var keys []string
@@ -77,19 +97,20 @@ func (t *chaosRun) holderSpec(n int, sys system) (holderSpec, error) {
 	spec := holderSpec{name: holderName(n), log: filepath.Join(t.dir, "holders", holderName(n)+".log")}
 	addrs := strings.Join(sys.Endpoints(), ",")
 	resource := filepath.Join(t.dir, "resource")
-	if len(t.runConfig.workloadArgs) > 0 {
+	if t.hasWorkload() {
 		// Each instance gets its own network proxies to the nodes, so that it can be partitioned alone.
 		route, err := sys.OpenRoute()
 		if err != nil {
 			return spec, err
 		}
-		spec.args = t.runConfig.workloadArgs
+		spec.args = shellArgs(t.workloadCommand)
 		spec.partition = func() (heal func()) { return sys.Partition(route) }
 		spec.env = []string{
 			"LEASENODE_ENDPOINTS=" + strings.Join(route.Endpoints(), ","),
 			"LEASENODE_KEY=" + workloadKey,
 			"LEASENODE_HOLDER=" + spec.name,
 			"LEASENODE_RESOURCE=" + resource,
+			"PATH=" + os.Getenv("PATH") + string(os.PathListSeparator) + filepath.Dir(t.binary),
 		}
 		return spec, nil
 	}

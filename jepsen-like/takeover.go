@@ -137,8 +137,8 @@ func (t *chaosRun) retryTakeover(ctx context.Context, kind nemesis.Kind) error {
 func (t *chaosRun) forceTakeover(ctx context.Context, kind nemesis.Kind) (released bool, err error) {
 	owner, estimatedTTL, ok := t.findVictim(ctx)
 	if !ok {
-		return false, noTakeoverError(fmt.Sprintf("no instance reported a valid lease within %v (--recovery)",
-			t.recovery))
+		return false, noTakeoverError(fmt.Sprintf(
+			"no instance reported the epoch of a valid lease on %q within %v (--recovery)", owner.Key, t.recovery))
 	}
 	fault := history.Fault{Kind: string(kind), Targets: []string{owner.Holder}, From: t.now()}
 	heal, err := t.processes.disable(owner.Holder, kind)
@@ -147,10 +147,16 @@ func (t *chaosRun) forceTakeover(ctx context.Context, kind nemesis.Kind) (releas
 	}
 
 	limit := (takeoverTTLs*estimatedTTL + t.recovery).Round(time.Second)
-	takenOver := poll(ctx, limit, func() bool { return t.ledger.Owner(owner.Key).Holder != owner.Holder })
+	takenOver := poll(ctx, limit, func() bool {
+		t.processes.restartExited()
+		return t.ledger.Owner(owner.Key).Holder != owner.Holder
+	})
+	if takenOver && kind == nemesis.PartitionOwner {
+		// A leader that stops only when the cluster tells it to would pass if the partition ended now.
+		t.observeAfterTakeover(ctx, owner.Key)
+	}
 	fault.Detail = fmt.Sprintf("%s, epoch %d", owner.Key, owner.Epoch)
 	err = heal()
-	poll(ctx, startTimeout, t.processes.allStarted) // healing may have restarted the process
 	fault.Until = t.now()
 	t.recorder.AddFault(fault)
 	if err != nil {
@@ -159,23 +165,25 @@ func (t *chaosRun) forceTakeover(ctx context.Context, kind nemesis.Kind) (releas
 
 	if !takenOver {
 		return false, noTakeoverError(fmt.Sprintf(
-			"no instance took %q from %s within %v: others must keep trying to acquire it",
-			owner.Key, owner.Holder, limit))
+			"no instance but %s reported an epoch of %q above %d within %v (see --recovery); "+
+				"the others must wait for the key, and report once they have it",
+			owner.Holder, owner.Key, owner.Epoch, limit))
 	}
 
-	t.observeAfterTakeover(ctx, owner.Key, fault.Until)
+	t.observeAfterTakeover(ctx, owner.Key)
 	return t.ledger.Released(owner.Grant), nil
 }
 
 // observeAfterTakeover lets the former and the new owner of key run. The checkers later judge what the former owner has
 // written.
-func (t *chaosRun) observeAfterTakeover(ctx context.Context, key string, healedAt time.Duration) {
+func (t *chaosRun) observeAfterTakeover(ctx context.Context, key string) {
+	began := t.now()
 	roundsBefore := t.ledger.Owner(key).Rounds
 	poll(ctx, observeTime+t.recovery, func() bool {
 		rounds := t.ledger.Owner(key).Rounds
 		reportsNoWrites := rounds == 0
 		enoughRounds := reportsNoWrites || rounds >= roundsBefore+observeRounds
-		return t.now() >= healedAt+observeTime && enoughRounds
+		return t.now() >= began+observeTime && enoughRounds
 	})
 }
 
@@ -186,6 +194,7 @@ func (t *chaosRun) findVictim(ctx context.Context) (owner workload.Owner, estima
 	find := func() bool {
 		ctx, cancel := context.WithTimeout(ctx, t.recovery)
 		defer cancel()
+		t.processes.restartExited()
 		owner = t.ledger.Victim(workloadKey)
 		result, err := t.nodeClients[0].Store.Get(ctx, lease.GetRequest{Key: owner.Key})
 		estimatedTTL = max(estimatedTTL, result.Remaining)

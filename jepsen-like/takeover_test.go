@@ -44,8 +44,8 @@ func TestApplicationVerdicts(t *testing.T) {
 			bug:        "reports-only-writes",
 			ttl:        "3s",
 			faults:     "pause-owner",
-			code:       exitError,
-			wantOutput: `must report "held"`,
+			code:       exitPass,
+			wantOutput: "  pass     fencing",
 		},
 		{
 			bug:        "never-checks",
@@ -87,6 +87,43 @@ func TestApplicationVerdicts(t *testing.T) {
 			"--faults", "none", "--time", "1s", "--clients", "0")
 		r.expect(t, exitError, "INCONCLUSIVE", "include pause-owner in --faults")
 	})
+}
+
+// Each leader is a shell command that prints only "wrote EPOCH" and output of its own, and chooses its own key.
+func TestShellLeaderVerdicts(t *testing.T) {
+	skipIfShort(t)
+	t.Parallel()
+	for name, c := range map[string]struct {
+		command, faults string
+		code            int
+		wantOutput      []string
+	}{
+		// Each lost lease ends an instance. With only two, the harness must restart them.
+		"under lock": {
+			command: `leasenode lock job --ttl 3s -- sh -c '
+				echo starting; while :; do echo "wrote $LEASENODE_EPOCH"; sleep 0.1; done'`,
+			faults:     "owner",
+			code:       exitPass,
+			wantOutput: []string{"  pass     takeover", "exited by itself: exit status 4"},
+		},
+		"stops only when a renewal is rejected": {
+			command: `set -- job --owner $LEASENODE_HOLDER --ttl 3s
+				epoch=$(leasenode acquire "$@" --wait 5m | sed -n 's/.*: epoch \([0-9]*\).*/\1/p')
+				while :; do echo "wrote $epoch"; sleep 0.1; done &
+				while leasenode renew "$@" --epoch "$epoch"; [ $? != 4 ]; do sleep 0.5; done
+				kill $!`,
+			faults:     "partition",
+			code:       exitFail,
+			wantOutput: []string{"kept writing with epoch", "FAIL: the application failed its lease checks (takeover)"},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			chaosWith(t, t.Context(), "--workload-command", c.command,
+				"--faults", c.faults, "--time", "1s", "--clients", "0", "--holders", "2").
+				expect(t, c.code, c.wantOutput...)
+		})
+	}
 }
 
 // application is a workload that keeps its key for as long as it can, and may have a bug.

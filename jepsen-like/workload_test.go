@@ -39,14 +39,15 @@ func TestLeaseOverrunIsCaught(t *testing.T) {
 	r.expect(t, exitFail, "  fail     exclusion", "two holders overlap")
 }
 
-func TestInvalidWorkload(t *testing.T) {
+func TestWorkloadWithoutReportsFailsBeforeFaults(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct{ command, wantOutput string }{
-		{"echo hello", `h1: invalid workload output: first line is "hello", want "leasenode-workload 1"`},
-		{"false", "exited unexpectedly: exit status 1"},
-		{"/no/such/program", "start /no/such/program"},
+	for _, c := range []struct{ command, recovery, wantOutput string }{
+		{"echo hello; sleep 120", "1s", "printed no report within 1s"},
+		{"echo wrote $UNSET", "10m", `h1 printed an invalid report: "wrote": EPOCH is ""`},
+		{"/no/such/program", "10m", "h1 exited by itself: exit status 127"},
 	} {
-		chaosWith(t, t.Context(), "--workload-command", c.command, "--clients", "0", "--time", "1s", "--faults", "none").
-			expect(t, exitError, c.wantOutput)
+		r := chaosWith(t, t.Context(), "--workload-command", c.command, "--recovery", c.recovery, "--nodes", "1")
+		r.expect(t, exitError, c.wantOutput, "\n  wrote 7\n")
+		require.NotContains(t, r.stdout, " left · ", "a fault was injected")
 	}
 }

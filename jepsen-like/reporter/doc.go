@@ -10,19 +10,19 @@
 //
 // # Line protocol
 //
-// A workload in any language can report by printing lines to standard output. The first is
+// A workload in any language can report by printing lines to standard output. To test a leader, this
+// line for each action is enough, and needs no package:
 //
-//	leasenode-workload 1
+//	wrote EPOCH
 //
-// and each later line is one of
+// To test a client library or a fenced resource, print these instead:
 //
 //	held EPOCH FROM UNTIL KEY
 //	released EPOCH AT KEY
 //	fenced EPOCH AT KEY
-//	wrote TOKEN SEQ AT accepted|rejected KEY
+//	wrote EPOCH SEQ AT accepted|rejected KEY
 //
 // Fields are separated by one space. KEY is the rest of the line, and may contain spaces but
 // no control characters. Timestamps are nanoseconds on the clock of [Now]. SEQ is [Write.Seq],
-// or "-" if the resource has no sequence numbers. Empty lines and lines that start with "#"
-// are ignored.
+// or "-" if the resource has no sequence numbers. All other lines go to the log of the instance.
 package reporter

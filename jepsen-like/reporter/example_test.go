@@ -23,7 +23,6 @@ func Example() {
 		log.Fatal(err)
 	}
 	// Output:
-	// leasenode-workload 1
 	// held 7 1000000000 4000000000 tenant/42
 	// wrote 7 - 1000000000 accepted tenant/42
 	// released 7 2000000000 tenant/42

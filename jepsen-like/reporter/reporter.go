@@ -49,13 +49,9 @@ type Reporter struct {
 	err error
 }
 
-// New writes the protocol header to out, normally [os.Stdout], and returns a Reporter.
+// New returns a Reporter that writes to out, normally [os.Stdout].
 // Output is not buffered: each line is one call to out.Write.
-func New(out io.Writer) *Reporter {
-	r := &Reporter{out: out}
-	r.line("leasenode-workload 1")
-	return r
-}
+func New(out io.Writer) *Reporter { return &Reporter{out: out} }
 
 // Held reports that the workload considers the lease valid throughout span. The span may end
 // in the future; a later call to Released or Fenced cuts it short.

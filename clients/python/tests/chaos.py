@@ -70,7 +70,6 @@ signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
 threading.Thread(target=exit_with_harness, daemon=True).start()
 client = leasenode.Client()
 holder = leasenode.Holder(client, owner=os.environ["LEASENODE_HOLDER"], ttl=2)
-print("leasenode-workload 1", flush=True)
 while True:
     with contextlib.suppress(leasenode.FencedError):
         holder.run(os.environ["LEASENODE_KEY"], work)

@@ -59,7 +59,6 @@ async function work(lease) {
   print('released', lease.epoch, now() + tooLong, key);
 }
 
-print('leasenode-workload 1');
 while (!stop.signal.aborted) {
   try {
     const lease = await holder.waitFor(key, { signal: stop.signal });

@@ -215,8 +215,11 @@ func isError(line string) bool {
 
 // Tree returns the process followed by all its descendants. leaves has those among them that have no children.
 // Except on Linux, it needs pgrep.
-func (p *Process) Tree() (all, leaves []*os.Process) {
-	all = []*os.Process{p.cmd.Process}
+func (p *Process) Tree() (all, leaves []*os.Process) { return Tree(p.cmd.Process) }
+
+// Tree is [Process.Tree] for any process.
+func Tree(root *os.Process) (all, leaves []*os.Process) {
+	all = []*os.Process{root}
 	for i := 0; i < len(all); i++ { // all grows as children are found
 		children := childPIDs(all[i].Pid)
 		if len(children) == 0 {

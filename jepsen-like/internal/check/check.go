@@ -22,8 +22,8 @@ type Options struct {
 	// Recovery is the time within which every node must serve after faults heal. If it is 0, any
 	// recovery time passes.
 	Recovery time.Duration
-	// Application is set if the holders are a user's program, which reports its own writes and "local views": the
-	// periods in which it believed that it held a lease.
+	// Application is set if the holders are a user's program, which reports its own writes, and maybe "local
+	// views": the periods in which it believed that it held a lease.
 	Application bool
 	// Service is set if the run tests a user's HTTP service, which reports nothing. Its responses are checked
 	// instead.
@@ -201,7 +201,7 @@ func Run(run history.Run, o Options) Verdict {
 				"and no rejected write is applied.",
 		}}
 		v.Data = serviceData(s, result)
-		result.requireEvidence(true)
+		result.requireEvidence(s, true)
 		v.Checks = append(v.Checks, result.Check, containment(run))
 	}
 
@@ -219,12 +219,12 @@ func Run(run history.Run, o Options) Verdict {
 				Application: needsHolderReports && o.Application,
 			},
 		}
-		if reason, skip := s.options.Skip[c.name]; skip {
+		if reason := s.skipReason(c.name); reason != "" {
 			result.Status = Skipped
 			result.note("%s", reason)
 		} else {
 			c.run(s, result)
-			result.requireEvidence(o.RequireEvidence)
+			result.requireEvidence(s, o.RequireEvidence)
 		}
 		v.Checks = append(v.Checks, result.Check)
 	}

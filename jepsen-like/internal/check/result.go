@@ -2,6 +2,7 @@ package check
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
@@ -35,11 +36,11 @@ func (result *checkResult) note(format string, args ...any) {
 }
 
 // requireEvidence withdraws the pass of a check that examined nothing.
-func (result *checkResult) requireEvidence(required bool) {
+func (result *checkResult) requireEvidence(s *subject, required bool) {
 	switch {
 	case result.Status != Pass || result.Examined > 0: // the status stands
 	case required:
-		result.inconclusive("no evidence: %s", advice(result.Name))
+		result.inconclusive("no evidence: %s", s.advice(result.Name))
 	default:
 		result.Status = Skipped
 		result.note("no evidence")
@@ -52,7 +53,7 @@ func excuseSlowCluster(run func(*subject, *checkResult)) func(*subject, *checkRe
 	return func(s *subject, result *checkResult) {
 		run(s, result)
 		if (s.options.Application || s.options.Service) && result.Status == Fail {
-			result.note("%s; the cluster was too slow, so rerun on a less busy machine", result.Violations[0])
+			result.note("%s; a busy machine can cause this, so it does not count as a failure", result.Violations[0])
 			result.Status = Unknown
 			result.Found = 0
 			result.Violations = nil
@@ -60,20 +61,38 @@ func excuseSlowCluster(run func(*subject, *checkResult)) func(*subject, *checkRe
 	}
 }
 
-// advice says how to obtain evidence for a check.
-func advice(check string) string {
+// advice says what evidence a check needs. It suggests a flag only if that can help.
+func (s *subject) advice(check string) string {
+	var need string
 	switch check {
-	case "exclusion", "local-views":
-		return `two instances must report "held" for one key; include owner in --faults`
 	case dataCheck:
-		return "no acknowledged write was read after a fault; check --append and --read"
+		need = "an acknowledged write must be read after a fault"
+	case "exclusion", "local-views":
+		need = `two holders must report "held" for one key`
 	case "fencing":
-		return `two owners of one key must report "wrote"; include owner in --faults`
+		need = "two owners of one key must report an accepted write"
 	case "takeover":
-		return fmt.Sprintf(
+		need = fmt.Sprintf(
 			"a running instance must lose its key to another, which must write %d times, at least %v apart, "+
-				"within --recovery; include pause-owner in --faults", minObservedRounds, history.RoundInterval)
+				"within --recovery", minObservedRounds, history.RoundInterval)
 	default:
 		return "increase --time or --clients"
 	}
+
+	switch {
+	case !s.options.Application && !s.options.Service:
+		return need + "; increase --time or --holders"
+	case !triedToTakeOver(s.run):
+		return need + "; include pause-owner in --faults"
+	default:
+		return need
+	}
+}
+
+// triedToTakeOver reports whether the harness has tried to make a running owner lose its key.
+func triedToTakeOver(run history.Run) bool {
+	failed := slices.ContainsFunc(run.Events, func(e history.NodeEvent) bool { return e.What == history.NoTakeover })
+	return failed || slices.ContainsFunc(run.Faults, func(f history.Fault) bool {
+		return f.Kind == "pause-owner" || f.Kind == "partition-owner"
+	})
 }

@@ -12,6 +12,8 @@ import (
 type subject struct {
 	run     history.Run
 	options Options
+	// writes has all writes. run.Writes lacks the [history.Write.EpochOnly] ones, which only [takeover] can judge.
+	writes []history.Write
 
 	fullyRecordedKeys []string                        // sorted
 	ops               map[string][]history.Op         // by key, in call order
@@ -23,11 +25,13 @@ type subject struct {
 func newSubject(run history.Run, o Options) *subject {
 	s := &subject{
 		run:     run,
+		writes:  run.Writes,
 		options: o.withDefaults(),
 		ops:     model.Split(run.Ops),
 		grants:  map[string]*grants{},
 		bases:   basesOf(run),
 	}
+	s.run.Writes = slices.DeleteFunc(slices.Clone(run.Writes), func(w history.Write) bool { return w.EpochOnly })
 	s.stored = map[string][]lease.HistoryEntry{}
 	for _, e := range run.Stored {
 		s.stored[e.Key] = append(s.stored[e.Key], e)
@@ -55,6 +59,21 @@ func newSubject(run history.Run, o Options) *subject {
 		s.indexKey(r.Key)
 	}
 	return s
+}
+
+// skipReason returns why a check does not apply to the run, or "". A user's program may report only its writes, and
+// of those only the epoch.
+func (s *subject) skipReason(check string) string {
+	reportsWrites := s.options.Application && len(s.writes) > 0
+	needsViews := check == "exclusion" || check == "local-views"
+	switch {
+	case reportsWrites && needsViews && len(s.run.LocalViews) == 0:
+		return `the program does not report "held"`
+	case reportsWrites && check == "fencing" && len(s.run.Writes) == 0:
+		return "the program does not report whether its writes were accepted"
+	default:
+		return s.options.Skip[check]
+	}
 }
 
 // fullyRecorded reports whether all operations on key are recorded. There are two kinds of keys:

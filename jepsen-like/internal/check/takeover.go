@@ -14,7 +14,8 @@ import (
 // epoch. It is "taken over" when a later epoch of the key is first used, and any write with the old epoch is then late.
 //
 // Even a correct program can have a burst of writes in flight when it loses its lease. So the check counts "rounds",
-// which are separate bursts of late writes, instead of the writes themselves.
+// which are separate bursts of late writes, instead of the writes themselves. That also makes it safe to time a write
+// by the arrival of its report: reports that a pause or a buffer has delayed arrive in one burst.
 
 // maxLateRounds is how many rounds of writes a former owner may make after a takeover.
 const maxLateRounds = 5
@@ -27,7 +28,10 @@ func takeover(s *subject, result *checkResult) {
 		return
 	}
 	released := releasedGrants(s.run)
-	for _, k := range keyUses(s.run) {
+	run := s.run
+	run.Writes = s.writes
+	for _, k := range keyUses(run) {
+		k.findSharedEpochs(result)
 		k.findWritesAfterRelease(result)
 		for _, grant := range slices.SortedFunc(maps.Keys(k.firstUse), reportedGrant.compare) {
 			k.findContinuedWrites(grant, result)
@@ -100,13 +104,32 @@ func (k keyUse) takeoverOf(grant reportedGrant) takeoverTimes {
 	return t
 }
 
+// findSharedEpochs finds holders that used the same epoch. The cluster grants it once, so one of them had no lease.
+func (k keyUse) findSharedEpochs(result *checkResult) {
+	grants := slices.SortedFunc(maps.Keys(k.firstUse), reportedGrant.compare)
+	for i := 1; i < len(grants); i++ {
+		if a, b := grants[i-1], grants[i]; a.epoch == b.epoch {
+			at := max(k.firstUse[a], k.firstUse[b])
+			result.violation(Violation{
+				Key:   k.key,
+				From:  at,
+				Until: at,
+				Text: fmt.Sprintf("%q and %q both used epoch %d: work only under a lease, and report its epoch",
+					a.holder, b.holder, a.epoch),
+			})
+		}
+	}
+}
+
 // findWritesAfterRelease finds holders that released a valid lease before their work had ended.
 func (k keyUse) findWritesAfterRelease(result *checkResult) {
 	for _, v := range k.views {
 		if !v.Released {
 			continue
 		}
-		late := func(w history.Write) bool { return w.Holder == v.Holder && w.Token == v.Epoch && w.At > v.Until }
+		late := func(w history.Write) bool {
+			return !w.EpochOnly && w.Holder == v.Holder && w.Token == v.Epoch && w.At > v.Until
+		}
 		if i := slices.IndexFunc(k.writes, late); i >= 0 {
 			result.violation(Violation{
 				Key:   k.key,

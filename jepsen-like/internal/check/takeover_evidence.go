@@ -38,11 +38,12 @@ func (k keyUse) wasTested(grant reportedGrant, run history.Run) bool {
 	return false
 }
 
-// survived reports whether a holder's process existed throughout an interval.
+// survived reports whether the harness let a holder's process run throughout an interval. A process that exits by
+// itself has stopped writing, which is what the check asks for.
 func survived(run history.Run, holder string, from, until time.Duration) bool {
 	return !slices.ContainsFunc(run.Events, func(e history.NodeEvent) bool {
 		during := e.At >= from && e.At < until
-		return e.Node == holder && e.What == "exited" && during
+		return e.Node == holder && e.Detail == history.StoppedByHarness && during
 	})
 }
 

@@ -1,8 +1,11 @@
 package check_test
 
 import (
+	"strings"
 	"testing"
 	"time"
+
+	"github.com/stretchr/testify/assert"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/check"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
@@ -60,8 +63,15 @@ func TestTakeover(t *testing.T) {
 			}
 		}
 	}
-	event := func(what string) historyEdit {
-		return func(r *history.Run) { r.Events = []history.NodeEvent{{Node: "a", What: what, At: time.Second}} }
+	event := func(what, detail string) historyEdit {
+		return func(r *history.Run) {
+			r.Events = []history.NodeEvent{{Node: "a", What: what, Detail: detail, At: time.Second}}
+		}
+	}
+	epochOnly := func(r *history.Run) {
+		for i := range r.Writes {
+			r.Writes[i].EpochOnly = true
+		}
 	}
 	successor := writes("b", 2, 1000, 10*ms)
 	release := func(r *history.Run) { r.LocalViews[0].Released = true }
@@ -79,13 +89,17 @@ func TestTakeover(t *testing.T) {
 			all(writes("b", 2, 5, 10*time.Second), writes("a", 1, 5, 10*time.Second)),
 			check.Unknown,
 		},
-		"keeps writing batches":  {all(writes("b", 2, 50, ms), writes("a", 1, 50, ms)), check.Unknown},
-		"keeps writing":          {all(successor, writes("a", 1, 6, 100*ms)), check.Fail},
-		"reuses an epoch":        {all(reacquire, writes("a", 1, 6, 100*ms)), check.Fail},
-		"writes after a release": {all(release, writes("a", 1, 1, 0)), check.Fail},
-		"only releases":          {all(successor, release), check.Unknown},
-		"only exits":             {all(successor, event("exited")), check.Unknown},
-		"fault without takeover": {all(successor, event(history.NoTakeover)), check.Unknown},
+		"keeps writing batches":         {all(writes("b", 2, 50, ms), writes("a", 1, 50, ms)), check.Unknown},
+		"keeps writing":                 {all(successor, writes("a", 1, 6, 100*ms)), check.Fail},
+		"reuses an epoch":               {all(reacquire, writes("a", 1, 6, 100*ms)), check.Fail},
+		"writes after a release":        {all(release, writes("a", 1, 1, 0)), check.Fail},
+		"only releases":                 {all(successor, release), check.Unknown},
+		"is killed":                     {all(successor, event("exited", history.StoppedByHarness)), check.Unknown},
+		"exits by itself":               {all(successor, event("exited", "exit status 4")), check.Pass},
+		"shares an epoch":               {all(successor, writes("c", 2, 1, 0)), check.Fail},
+		"keeps printing epochs":         {all(successor, writes("a", 1, 6, 100*ms), epochOnly), check.Fail},
+		"epoch arrives after a release": {all(release, writes("a", 1, 1, 0), epochOnly), check.Unknown},
+		"fault without takeover":        {all(successor, event(history.NoTakeover, "")), check.Unknown},
 	} {
 		run := history.Run{LocalViews: []history.LocalView{
 			{Holder: "a", Key: "k", Epoch: 1, Until: time.Second},
@@ -95,6 +109,37 @@ func TestTakeover(t *testing.T) {
 		if got := check.Run(run, check.Options{Application: true, RequireEvidence: true}).Check("takeover"); got.Status != c.want {
 			t.Errorf("%s: takeover check = %+v, want %s", name, got, c.want)
 		}
+	}
+}
+
+// The reports of "a" are delayed, by a pause or a buffer, and arrive together among those of its successor.
+func TestEpochsAloneGiveVerdict(t *testing.T) {
+	run := history.Run{Writes: []history.Write{{Holder: "a", Key: "k", Token: 1, EpochOnly: true}}}
+	for i := range time.Duration(20) {
+		run.Writes = append(run.Writes,
+			history.Write{Holder: "b", Key: "k", Token: 2, At: time.Second + i*100*ms, EpochOnly: true},
+			history.Write{Holder: "a", Key: "k", Token: 1, At: 2*time.Second + i*ms, EpochOnly: true})
+	}
+	application, cluster := check.Run(run, check.Options{Application: true, RequireEvidence: true}).Split()
+	assert.Equal(t, check.Pass, application.Check("takeover").Status)
+	assert.Equal(t, check.Pass, application.Status(), application.Summary())
+	assert.Empty(t, cluster.Violations())
+}
+
+func TestAdviceNamesOnlyMissingFaults(t *testing.T) {
+	for name, c := range map[string]struct {
+		run               history.Run
+		application, want bool
+	}{
+		"no faults":      {application: true, want: true},
+		"only kills":     {run: history.Run{Faults: []history.Fault{{Kind: "kill-owner"}}}, application: true, want: true},
+		"paused":         {run: history.Run{Faults: []history.Fault{{Kind: "pause-owner"}}}, application: true},
+		"no takeover":    {run: history.Run{Events: []history.NodeEvent{{What: history.NoTakeover}}}, application: true},
+		"no application": {},
+	} {
+		summary := check.Run(c.run, check.Options{Application: c.application, RequireEvidence: true}).Summary()
+		assert.Equal(t, c.want, strings.Contains(summary, "in --faults"), "%s: %s", name, summary)
+		assert.Equal(t, c.application, strings.Contains(summary, "application"), "%s: %s", name, summary)
 	}
 }
 

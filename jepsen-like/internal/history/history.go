@@ -241,6 +241,9 @@ type Write struct {
 	Token    uint64        `json:"token"` // the epoch of the holder's lease
 	At       time.Duration `json:"at"`
 	Accepted bool          `json:"accepted"`
+	// EpochOnly is set if the holder reported only Token. Seq and Accepted are then unknown, and At is when the report
+	// arrived, which can be long after the write.
+	EpochOnly bool `json:"epoch_only,omitempty"`
 }
 
 // Fault is an injected fault and its interval.
@@ -260,6 +263,9 @@ type NodeEvent struct {
 	// Detail is the exit code and last log line for "exited", or the failpoint for "killed".
 	Detail string `json:"detail,omitempty"`
 }
+
+// StoppedByHarness is the [NodeEvent.Detail] of the exit of a holder that did not exit by itself.
+const StoppedByHarness = "stopped by the harness"
 
 // Values of [NodeEvent.What] for owner faults, which disable the owner of a key so that another must take over.
 const (

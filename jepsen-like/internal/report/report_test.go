@@ -297,7 +297,7 @@ func TestReportOfEmptyRun(t *testing.T) {
 
 func TestInconclusiveReasonPrecedesTheTimeline(t *testing.T) {
 	_, page := writeReport(t, reportDir(t, "inconclusive"), history.Run{}, check.Options{RequireEvidence: true})
-	if top, _, _ := strings.Cut(page, `id="timeline"`); !strings.Contains(top, "include owner in --faults") {
+	if top, _, _ := strings.Cut(page, `id="timeline"`); !strings.Contains(top, "increase --time or --holders") {
 		t.Error("no advice above the timeline")
 	}
 }

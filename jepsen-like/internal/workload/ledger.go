@@ -31,7 +31,7 @@ type Ledger struct {
 	mu         sync.Mutex
 	openViews  map[viewKey]reporter.Span // not yet passed to the sink
 	unnumbered []history.Write           // writes without a sequence number, which Close assigns
-	released   map[reporter.Grant]bool   // true if the holder gave it up while it was valid
+	released   map[reporter.Grant]bool   // has each grant reported as held; true if it was given up while valid
 	owners     map[string]Owner          // by key
 }
 
@@ -59,6 +59,20 @@ func (l *Ledger) Released(g reporter.Grant) bool {
 	return l.released[g]
 }
 
+// HasReports reports whether any holder has reported a lease or a write.
+func (l *Ledger) HasReports() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return len(l.owners) > 0
+}
+
+// ReportsOnlyWrites reports whether the holders have reported writes, but never "held".
+func (l *Ledger) ReportsOnlyWrites() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return len(l.owners) > 0 && len(l.released) == 0
+}
+
 // Take processes one line of a holder's output.
 func (l *Ledger) Take(holder string, line Line) {
 	sink := l.Of(holder)
@@ -70,13 +84,14 @@ func (l *Ledger) Take(holder string, line Line) {
 	case "fenced":
 		sink.Fenced(line.Grant, line.At)
 	case "wrote":
-		sink.Wrote(reporter.Write{
-			Seq:      line.Seq,
-			Holder:   holder,
-			Key:      line.Grant.Key,
-			Token:    line.Grant.Epoch,
-			At:       line.At,
-			Accepted: line.Accepted,
+		l.addWrite(history.Write{
+			Seq:       line.Seq,
+			Holder:    holder,
+			Key:       line.Grant.Key,
+			Token:     line.Grant.Epoch,
+			At:        line.At,
+			Accepted:  line.Accepted,
+			EpochOnly: line.EpochOnly,
 		})
 	}
 }
@@ -172,15 +187,26 @@ func (s holderSink) endView(g reporter.Grant, at time.Duration, released bool) {
 
 // Wrote implements [HoldSink].
 func (s holderSink) Wrote(w reporter.Write) {
-	l := s.ledger
+	s.ledger.addWrite(history.Write{
+		Seq:      w.Seq,
+		Holder:   s.holder,
+		Key:      w.Key,
+		Token:    w.Token,
+		At:       w.At,
+		Accepted: w.Accepted,
+	})
+}
+
+// addWrite records w, whose time is on the holders' clock.
+func (l *Ledger) addWrite(w history.Write) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.noteOwnerLocked(s.holder, reporter.Grant{Key: w.Key, Epoch: w.Token})
+	l.noteOwnerLocked(w.Holder, reporter.Grant{Key: w.Key, Epoch: w.Token})
 	l.countRoundLocked(w)
 	w.At -= l.origin
-	if w.Seq == 0 {
-		l.unnumbered = append(l.unnumbered, history.Write(w))
+	if w.Seq == 0 && !w.EpochOnly {
+		l.unnumbered = append(l.unnumbered, w)
 		return
 	}
-	l.sink.AddWrite(history.Write(w))
+	l.sink.AddWrite(w)
 }

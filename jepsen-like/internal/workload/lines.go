@@ -12,15 +12,13 @@ import (
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
 
-// This file parses what a holder process prints. After the header, each line is one of:
+// This file parses what a holder process prints. A report is one of these lines; see package [reporter]:
 //
+//	wrote EPOCH
 //	held EPOCH FROM UNTIL KEY
 //	released EPOCH AT KEY
 //	fenced EPOCH AT KEY
-//	wrote TOKEN SEQ AT accepted|rejected KEY
-
-// firstLine is the header of the line protocol; see package [reporter].
-const firstLine = "leasenode-workload 1"
+//	wrote EPOCH SEQ AT accepted|rejected KEY
 
 const (
 	accepted = "accepted"
@@ -37,35 +35,33 @@ type Line struct {
 	// Seq and Accepted are set for "wrote". Seq is 0 if the line has "-".
 	Seq      int
 	Accepted bool
+	// EpochOnly is set for "wrote EPOCH". The caller of [Scan] must supply the key and At.
+	EpochOnly bool
 }
 
-// Scan calls take for each line until EOF. It stops at the first invalid line, and returns an error
-// that quotes it. It ignores an unterminated last line, which a killed process may leave.
-func Scan(in io.Reader, take func(Line)) error {
+// errNotReport means that a line is a program's ordinary output.
+var errNotReport = errors.New("not a report")
+
+// Scan calls take for each report, and copies all other lines to log, until in ends or fails. An unterminated last
+// line, which a killed process may leave, is no report. The error quotes the first line that only begins like one.
+func Scan(in io.Reader, log io.Writer, take func(Line)) (invalid error) {
 	reader := bufio.NewReader(in)
-	for n := 1; ; n++ {
+	for {
 		text, err := reader.ReadString('\n')
-		if errors.Is(err, io.EOF) {
-			if n == 1 {
-				return fmt.Errorf("no output, want the first line %q", firstLine)
-			}
-			return nil
-		}
 		if err != nil {
-			return err
+			_, _ = io.WriteString(log, text)
+			return invalid
 		}
-		text = strings.TrimSuffix(text, "\n")
-		switch {
-		case n == 1 && text != firstLine:
-			return fmt.Errorf("first line is %q, want %q", text, firstLine)
-		case n == 1 || text == "" || strings.HasPrefix(text, "#"):
+		text = strings.TrimRight(text, "\r\n")
+		line, err := parse(text)
+		if err == nil {
+			take(line)
 			continue
 		}
-		line, err := parse(text)
-		if err != nil {
-			return fmt.Errorf("line %d, %q: %w", n, text, err)
+		_, _ = fmt.Fprintln(log, text)
+		if invalid == nil && !errors.Is(err, errNotReport) {
+			invalid = fmt.Errorf("%q: %w", text, err)
 		}
-		take(line)
 	}
 }
 
@@ -82,12 +78,16 @@ func parse(text string) (Line, error) {
 		line.Grant.Epoch = p.number("EPOCH")
 		line.At = p.timestamp("AT")
 	case "wrote":
-		line.Grant.Epoch = p.number("TOKEN")
+		line.Grant.Epoch = p.number("EPOCH")
+		if p.rest == "" {
+			line.EpochOnly = true
+			return line, p.err
+		}
 		line.Seq = p.sequence()
 		line.At = p.timestamp("AT")
 		line.Accepted = p.decision()
 	default:
-		return line, errors.New("must start with held, released, fenced or wrote")
+		return line, errNotReport
 	}
 
 	line.Grant.Key = p.rest

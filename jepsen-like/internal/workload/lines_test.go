@@ -2,6 +2,7 @@ package workload_test
 
 import (
 	"bytes"
+	"io"
 	"reflect"
 	"strings"
 	"testing"
@@ -26,9 +27,10 @@ func TestProtocolRoundTrip(t *testing.T) {
 	w.Fenced(g, 4*ms)
 	w.Wrote(reporter.Write{Key: g.Key, Token: 7, Seq: 9, At: 5 * ms, Accepted: true})
 	w.Wrote(reporter.Write{Key: g.Key, Token: 7, Seq: 10, At: 6 * ms})
-	// Scan must ignore the empty line, the comment and the unterminated line that follow the reports.
+	const other = "\nlistening on :80\nwrote 1" // the last line is unterminated
 	var lines []workload.Line
-	err := workload.Scan(strings.NewReader(out.String()+"\n# a remark\nheld 1 2"), func(l workload.Line) {
+	var log strings.Builder
+	err := workload.Scan(strings.NewReader(out.String()+"wrote 8\r\n"+other), &log, func(l workload.Line) {
 		lines = append(lines, l)
 	})
 	want := []workload.Line{
@@ -37,7 +39,9 @@ func TestProtocolRoundTrip(t *testing.T) {
 		{Verb: "fenced", Grant: g, At: 4 * ms},
 		{Verb: "wrote", Grant: g, Seq: 9, At: 5 * ms, Accepted: true},
 		{Verb: "wrote", Grant: g, Seq: 10, At: 6 * ms},
+		{Verb: "wrote", Grant: reporter.Grant{Epoch: 8}, EpochOnly: true},
 	}
+	assert.Equal(t, other, log.String())
 	assert.NoError(t, w.Err())
 	assert.NoError(t, err)
 	assert.Equal(t, want, lines, "lines of:\n%s", &out)
@@ -45,32 +49,27 @@ func TestProtocolRoundTrip(t *testing.T) {
 
 func TestInvalidLines(t *testing.T) {
 	for text, wantErr := range map[string]string{
-		"":                                                      "no output",
-		"hello\n":                                               `first line is "hello", want "leasenode-workload 1"`,
-		"leasenode-workload 2\n":                                `"leasenode-workload 2"`,
-		"leasenode-workload 1\nhold 1 2 3 k\n":                  `line 2, "hold 1 2 3 k": must start with`,
-		"leasenode-workload 1\nheld 0 2 3 k\n":                  `EPOCH is "0"`,
-		"leasenode-workload 1\nheld 1 x 3 k\n":                  `FROM is "x"`,
-		"leasenode-workload 1\nheld 1 2 3\n":                    "KEY is missing",
-		"leasenode-workload 1\n\nreleased 1 -2 k\n":             `line 3, "released 1 -2 k": AT is "-2"`,
-		"leasenode-workload 1\nwrote 1 0 2 accepted k\n":        `SEQ is "0"`,
-		"leasenode-workload 1\nwrote 1 - 2 perhaps k\n":         `the decision is "perhaps"`,
-		"leasenode-workload 1\nheld 99999999999999999999 2 3 k": "", // an unterminated line is ignored
+		"held 0 2 3 k":           `EPOCH is "0"`,
+		"held 1 x 3 k":           `FROM is "x"`,
+		"held 1 2 3":             "KEY is missing",
+		"released 1 -2 k":        `"released 1 -2 k": AT is "-2"`,
+		"wrote ":                 `EPOCH is ""`,
+		"wrote 5 rows":           `SEQ is "rows"`,
+		"wrote 1 0 2 accepted k": `SEQ is "0"`,
+		"wrote 1 - 2 perhaps k":  `the decision is "perhaps"`,
 	} {
-		err := workload.Scan(strings.NewReader(text), func(workload.Line) {})
-		if wantErr == "" {
-			assert.NoError(t, err, "Scan(%q)", text)
-		} else {
-			assert.ErrorContains(t, err, wantErr, "Scan(%q)", text)
-		}
+		reports := 0
+		err := workload.Scan(strings.NewReader(text+"\nwrote 1\n"), io.Discard, func(workload.Line) { reports++ })
+		assert.ErrorContains(t, err, wantErr, "Scan(%q)", text)
+		assert.Equal(t, 1, reports, "reports after %q", text)
 	}
 }
 
 func FuzzScan(f *testing.F) {
-	f.Add("leasenode-workload 1\nheld 1 2 3 k\nwrote 1 - 2 accepted k\n")
+	f.Add("wrote 1\nheld 1 2 3 k\nwrote 1 - 2 accepted k\n")
 	f.Fuzz(func(t *testing.T, text string) {
-		_ = workload.Scan(strings.NewReader(text), func(l workload.Line) {
-			if l.Grant.Key == "" || l.Grant.Epoch == 0 || l.At < 0 || l.Span.From < 0 {
+		_ = workload.Scan(strings.NewReader(text), io.Discard, func(l workload.Line) {
+			if (l.Grant.Key == "") != l.EpochOnly || l.Grant.Epoch == 0 || l.At < 0 || l.Span.From < 0 {
 				t.Errorf("Scan(%q) yielded %+v, want a key, an epoch and non-negative times", text, l)
 			}
 		})

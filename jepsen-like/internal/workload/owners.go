@@ -54,7 +54,7 @@ func (l *Ledger) noteOwnerLocked(holder string, g reporter.Grant) {
 }
 
 // countRoundLocked adds w to [Owner.Rounds], if it is the current owner's write and begins a new round.
-func (l *Ledger) countRoundLocked(w reporter.Write) {
+func (l *Ledger) countRoundLocked(w history.Write) {
 	if o := l.owners[w.Key]; w.Token == o.Epoch && w.At >= o.nextRound {
 		o.Rounds++
 		o.nextRound = w.At + history.RoundInterval
