@@ -11,12 +11,16 @@ import (
 
 	"github.com/gofrs/flock"
 
+	"github.com/leasenode/leasenode/internal/base/dirowner"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
 // lockDirectory creates the data directory if necessary and locks it. The operating system releases
 // the lock when the process exits.
 func lockDirectory(dir string) (*flock.Flock, error) {
+	if err := dirowner.Check(dir, 0o600); err != nil {
+		return nil, unusable(dir, err)
+	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, unusable(dir, err)
 	}

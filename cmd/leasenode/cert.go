@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasenode/leasenode/internal/base/certs"
+	"github.com/leasenode/leasenode/internal/base/dirowner"
 	"github.com/leasenode/leasenode/internal/protocol"
 )
 
@@ -53,6 +54,9 @@ func (a *app) certInitCommand(dir *string) *cobra.Command {
 		Example: "  leasenode cert init --dir certs",
 		Args:    noArguments,
 		RunE: a.action(func(context.Context, []string) error {
+			if err := dirowner.Check(*dir, certs.SecretMode); err != nil {
+				return err
+			}
 			if err := certs.CreateCA(*dir, time.Now()); err != nil {
 				return err
 			}
@@ -111,6 +115,9 @@ func (a *app) newToken(dir, identity string) error {
 	if err := validFileName(identity); err != nil {
 		return err
 	}
+	if err := dirowner.Check(dir, certs.SecretMode); err != nil {
+		return err
+	}
 	token := rand.Text()
 	path := filepath.Join(dir, identity+".token")
 	mkdirErr := os.MkdirAll(dir, 0o700)
@@ -151,6 +158,9 @@ func validFileName(name string) error {
 // issue signs a certificate with the CA in dir, and writes it there.
 func (a *app) issue(dir string, r certs.Request) error {
 	if err := validFileName(r.Name); err != nil {
+		return err
+	}
+	if err := dirowner.Check(dir, certs.SecretMode); err != nil {
 		return err
 	}
 	err := certs.Issue(dir, r, time.Now())

@@ -16,8 +16,8 @@ import (
 	"runtime"
 )
 
-// Write replaces the file at path with one that contains data and has permissions perm (before
-// umask). It follows symbolic links: see [Resolve].
+// Write replaces the file at path with one that contains data and has permissions perm, whatever
+// the umask. It follows symbolic links: see [Resolve].
 //
 // The temporary file is always path + ".new", so crashes leave at most one behind. Callers must not
 // write the same path concurrently.
@@ -39,6 +39,8 @@ func Write(path string, data []byte, perm fs.FileMode) error {
 	if err != nil {
 		return err
 	}
+
+	_ = f.Chmod(perm) // some file systems have no permissions
 
 	if _, err := f.Write(data); err != nil {
 		return errors.Join(err, Discard(f))

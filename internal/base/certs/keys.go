@@ -75,9 +75,12 @@ func createKey(path string) (*ecdsa.PrivateKey, error) {
 	return key, WriteSecret(path, pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: der}))
 }
 
+// SecretMode is the permissions of keys and tokens.
+const SecretMode = 0o600
+
 // WriteSecret creates a file that only its owner can read. It fails if the file exists.
 func WriteSecret(path string, secret []byte) error {
-	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, SecretMode)
 	if errors.Is(err, fs.ErrExist) {
 		return fmt.Errorf("%s already exists: to replace it, remove it first", path)
 	} else if err != nil {

@@ -17,9 +17,13 @@ import (
 	"syscall"
 
 	"github.com/leasenode/leasenode/internal/base/atomicfile"
+	"github.com/leasenode/leasenode/internal/base/dirowner"
 )
 
-const tempSuffix = ".tmp"
+const (
+	tempSuffix = ".tmp"
+	fileMode   = 0o660
+)
 
 // FinalName returns the name that a temporary file was to get, and any other name unchanged. A crash can leave such a
 // file. Listings include it, so that it is deleted with the rest of a tenant's data.
@@ -40,6 +44,15 @@ type directory struct{ root string }
 func openDirectory(root string) (Store, error) {
 	root, err := filepath.Abs(root)
 	return directory{root}, err
+}
+
+// CheckUser returns an error if the store at a [Store.Location] is a directory whose owner could not use the objects
+// that this process writes.
+func CheckUser(location string) error {
+	if !filepath.IsAbs(location) {
+		return nil
+	}
+	return dirowner.Check(location, fileMode)
 }
 
 func (d directory) path(name string) string { return filepath.Join(d.root, filepath.FromSlash(name)) }
@@ -124,14 +137,14 @@ func (d directory) createTemp(ctx context.Context, name string) (*os.File, error
 	}
 	file := d.path(name) + "." + rand.Text() + tempSuffix
 	const flags = os.O_WRONLY | os.O_CREATE | os.O_EXCL
-	temp, err := os.OpenFile(file, flags, 0o660)
+	temp, err := os.OpenFile(file, flags, fileMode)
 	if !errors.Is(err, fs.ErrNotExist) {
 		return temp, err
 	}
 	if err := mkdirDurably(filepath.Dir(file)); err != nil {
 		return nil, err
 	}
-	return os.OpenFile(file, flags, 0o660)
+	return os.OpenFile(file, flags, fileMode)
 }
 
 // mkdirDurably is like [os.MkdirAll], but syncs each parent, so that the new directories survive a power failure.

@@ -69,6 +69,9 @@ type Adoption struct {
 // former store, if it was read, has no more data than was confirmed. After an error, neither binding may be valid, and
 // it is safe to retry.
 func (s *Store) Adopt(ctx context.Context, cluster Administrator, confirm func(Adoption) error) (Adoption, error) {
+	if err := objects.CheckUser(s.location()); err != nil {
+		return Adoption{}, err
+	}
 	ctx = objects.WithRetryLimit(ctx, DefaultTimeout)
 	planned, err := s.readPairing(ctx, cluster)
 	if err != nil {

@@ -171,6 +171,9 @@ type bound struct {
 // Bind verifies that the store and the cluster belong together, and binds them if both are unused. After
 // [ErrWrongStore], it has changed neither. It is safe to retry.
 func (s *Store) Bind(ctx context.Context, cluster Cluster, clock lease.Clock) error {
+	if err := objects.CheckUser(s.location()); err != nil {
+		return err
+	}
 	began := clock.Monotonic()
 	p, err := s.readMatchingPairing(ctx, cluster)
 	if err == nil && !p.record.exists() {

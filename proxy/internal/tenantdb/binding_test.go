@@ -350,3 +350,13 @@ func TestGenerationStaysOnlyForTheClusterOrALaterRestore(t *testing.T) {
 		require.Equal(t, test.want, test.nextGeneration(nil), name)
 	}
 }
+
+// Proxies, imports and edits all begin with Bind.
+func TestBindRejectsRootInTheDirectoryOfAnotherUser(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("only root can give a directory to another user")
+	}
+	s := newService(t)
+	require.NoError(t, os.Chown(filepath.Dir(s.dir), 65534, 65534))
+	require.ErrorContains(t, s.bind(s.store(Location{s.dir, "notes"})), "belongs to user")
+}
