@@ -10,12 +10,14 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/base/dirowner"
+	"github.com/leasenode/leasenode/internal/base/quote"
 	"github.com/leasenode/leasenode/internal/protocol"
 )
 
@@ -60,9 +62,9 @@ func (a *app) certInitCommand(dir *string) *cobra.Command {
 			if err := certs.CreateCA(*dir, time.Now()); err != nil {
 				return err
 			}
-			return a.showFiles(certJSON{
-				CA:  filepath.Join(*dir, certs.CAFile),
-				Key: filepath.Join(*dir, certs.CAKeyFile),
+			files := certJSON{CA: filepath.Join(*dir, certs.CAFile), Key: filepath.Join(*dir, certs.CAKeyFile)}
+			return a.show(files, func(w io.Writer) {
+				fmt.Fprintf(w, "created CA certificate %s and private key %s\n", files.CA, files.Key)
 			})
 		}),
 	}
@@ -73,16 +75,14 @@ func (a *app) certNodeCommand(dir *string) *cobra.Command {
 		Use:   "node NODE HOST...",
 		Short: "Issue a node certificate",
 		Long: "Issue a node certificate for client and peer connections. Each HOST is a DNS name or IP\n" +
-			"address that clients use to reach the node.\n\n" +
-			"The printed flags secure only the client port. To secure the peer port, also pass the\n" +
-			"same files as --peer-tls-cert, --peer-tls-key and --peer-tls-ca.",
+			"address that clients use to reach the node.",
 		Example: "  leasenode cert node n1 10.0.0.1 n1.example.com",
 		Args:    arguments{what: "NODE and a HOST", min: 2}.check,
 		RunE: a.action(func(_ context.Context, args []string) error {
 			if err := protocol.ValidateMemberID(args[0]); err != nil {
 				return err
 			}
-			return a.issue(*dir, certs.Request{Name: args[0], Hosts: args[1:]})
+			return a.issue(*dir, certs.Request{Name: args[0], Hosts: args[1:]}, "tls", "peer-tls")
 		}),
 	}
 }
@@ -94,7 +94,7 @@ func (a *app) certClientCommand(dir *string) *cobra.Command {
 		Example: "  leasenode cert client worker-1",
 		Args:    arguments{what: "NAME", min: 1, max: 1}.check,
 		RunE: a.action(func(_ context.Context, args []string) error {
-			return a.issue(*dir, certs.Request{Name: args[0]})
+			return a.issue(*dir, certs.Request{Name: args[0]}, "tls")
 		}),
 	}
 }
@@ -155,8 +155,9 @@ func validFileName(name string) error {
 	return nil
 }
 
-// issue signs a certificate with the CA in dir, and writes it there.
-func (a *app) issue(dir string, r certs.Request) error {
+// issue signs a certificate with the CA in dir, and writes it there. It prints the flags that use the certificate,
+// once for each of the flagPrefixes.
+func (a *app) issue(dir string, r certs.Request, flagPrefixes ...string) error {
 	if err := validFileName(r.Name); err != nil {
 		return err
 	}
@@ -172,16 +173,11 @@ func (a *app) issue(dir string, r certs.Request) error {
 		return err
 	}
 	cert, key := certs.Paths(dir, r.Name)
-	return a.showFiles(certJSON{Cert: cert, Key: key, CA: filepath.Join(dir, certs.CAFile)})
-}
-
-// showFiles prints the flags that use a new certificate. If files.Cert is empty, the files are those of a new CA.
-func (a *app) showFiles(files certJSON) error {
-	return a.show(files, func(w io.Writer) {
-		if files.Cert != "" {
-			fmt.Fprintf(w, "--tls-cert %s --tls-key %s --tls-ca %s\n", files.Cert, files.Key, files.CA)
-			return
-		}
-		fmt.Fprintf(w, "created CA certificate %s and private key %s\n", files.CA, files.Key)
-	})
+	ca := filepath.Join(dir, certs.CAFile)
+	var flags []string
+	for _, prefix := range flagPrefixes {
+		flags = append(flags, fmt.Sprintf("--%[1]s-cert %[2]s --%[1]s-key %[3]s --%[1]s-ca %[4]s",
+			prefix, quote.ShellWord(cert), quote.ShellWord(key), quote.ShellWord(ca)))
+	}
+	return a.show(certJSON{Cert: cert, Key: key, CA: ca}, func(w io.Writer) { fmt.Fprintln(w, strings.Join(flags, " ")) })
 }

@@ -60,3 +60,14 @@ func TestSecretsAreNeverOverwritten(t *testing.T) {
 	remove(certs.CAKeyFile)
 	cert(exitFailed, "init")
 }
+
+func TestCertPrintsTheFlagsOfEveryPort(t *testing.T) {
+	dir := t.TempDir()
+	flags := func(args ...string) string {
+		return strings.ReplaceAll(invocation{}.run(append(args, "--dir", dir)...).stdout, dir+string(filepath.Separator), "")
+	}
+	flags("cert", "init")
+	assert.Equal(t, "--tls-cert n1.pem --tls-key n1-key.pem --tls-ca ca.pem "+
+		"--peer-tls-cert n1.pem --peer-tls-key n1-key.pem --peer-tls-ca ca.pem\n", flags("cert", "node", "n1", "host"))
+	assert.Equal(t, "--tls-cert a.pem --tls-key a-key.pem --tls-ca ca.pem\n", flags("cert", "client", "a"))
+}
