@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/devcluster"
@@ -190,14 +191,14 @@ func (a *app) message(err error) string {
 
 // remedy returns advice for an unavailable cluster. If a node responded, the endpoints are correct.
 func (a *app) remedy(responded bool) string {
-	advice := `see "leasenode status"`
+	advice := `see "` + a.commandLine(append([]string{"status"}, a.clusterFlags...)...) + `"`
 	if a.command == "leasenode status" {
 		advice = "check that the nodes are running"
 	}
 	if responded {
 		return advice
 	}
-	if a.endpointsTyped || strings.Join(a.endpoints, ",") != defaultEndpoints {
+	if slices.Contains(a.clusterFlags, "--endpoints") || strings.Join(a.endpoints, ",") != defaultEndpoints {
 		return advice + ", and check that --endpoints lists client addresses (--api-addr), not peer addresses (--peer-addr)"
 	}
 	return advice + `, or start a local cluster with "leasenode dev"`

@@ -26,7 +26,7 @@ import (
 func TestMessageForUnreachableCluster(t *testing.T) {
 	addr := porttest.Addrs(t, 1)[0]
 	const cause = "(connection refused); gave up: timed out after 300ms; "
-	hint := "tried " + addr + `; see "leasenode status", ` +
+	hint := "tried " + addr + `; see "leasenode status --endpoints ` + addr + `", ` +
 		`and check that --endpoints lists client addresses (--api-addr), not peer addresses (--peer-addr)` + "\n"
 	for args, want := range map[string]string{
 		"renew k --owner o --epoch 1": `renew "k" at ` + addr + ": unavailable: not applied, safe to retry " + cause + hint,
@@ -136,7 +136,7 @@ func TestHintDoesNotBlameReachableEndpoints(t *testing.T) {
 	assert.Equal(t, outcome{
 		exitUnavailable,
 		"",
-		`leasenode: unavailable, retry; tried h1:1; see "leasenode status"` + "\n",
+		`leasenode: unavailable, retry; tried h1:1; see "leasenode status --endpoints h1:1"` + "\n",
 	}, got, "get")
 }
 
@@ -154,4 +154,15 @@ func TestDevPortInUseCreatesNoDirectory(t *testing.T) {
 	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("Stat(data directory) = %v, want ErrNotExist", err)
 	}
+}
+
+// A suggested command must reach the same cluster, with the same credentials. The environment needs no repeating.
+func TestSuggestedCommandsRepeatTheClusterFlags(t *testing.T) {
+	const flags = "--endpoints h1:1 --cluster-id c1 --tls-cert a.pem --tls-key a-key.pem --tls-ca ca.pem"
+	store, _ := pausedStore()
+	i := invocation{cluster: fakeCluster{Store: store}, env: []string{"LEASENODE_TOKEN_FILE=a.token"}}
+	got := i.run(strings.Fields("acquire k --owner o --ttl 1m " + flags)...)
+	assert.Contains(t, got.stdout, "leasenode renew k --owner o --epoch 1 --ttl 1m "+flags+"\n")
+	got = i.run(strings.Fields("release k --owner o --epoch 1 --token-file b.token")...)
+	assert.Contains(t, got.stderr, "leasenode evict k --epoch 1 --token-file b.token ")
 }

@@ -52,9 +52,9 @@ type app struct {
 	// error.
 	argsAccepted bool
 	command      string // path of the failed command: "leasenode get"
-	// endpointsTyped reports whether --endpoints came from the command line, in which case
-	// suggested commands need it too.
-	endpointsTyped bool
+	// clusterFlags are the flags from the command line that select the cluster and authenticate to it, with their
+	// values. Suggested commands need them too.
+	clusterFlags []string
 	// diagnostics queues messages for stderr. It is nil for short commands, which write directly.
 	diagnostics *logqueue.Writer
 }
@@ -183,7 +183,7 @@ func addGroup(root *cobra.Command, name string, commands ...*cobra.Command) {
 
 // prepare runs after the flags of cmd were parsed, and before the command.
 func (a *app) prepare(cmd *cobra.Command, _ []string) error {
-	a.endpointsTyped = cmd.Flags().Changed("endpoints")
+	a.clusterFlags = a.typedClusterFlags(cmd)
 	if err := rejectEmpty(cmd); err != nil {
 		return err
 	}

@@ -166,21 +166,32 @@ func (a *app) suggest(command string, r lease.Record, more ...string) string {
 	return a.suggestFor(command, r.Key, append(flags, more...)...)
 }
 
-// suggestFor returns a command line for a key. It repeats --endpoints if the user has typed that flag. A key that
-// starts with a dash goes last, after "--", so that it is not taken for a flag.
+// suggestFor returns a command line for a key. It repeats the flags for the cluster that the user has typed. A key
+// that starts with a dash goes last, after "--", so that it is not taken for a flag.
 func (a *app) suggestFor(command, key string, flags ...string) string {
 	words := []string{command}
 	if !strings.HasPrefix(key, "-") {
 		words = append(words, key)
 	}
 	words = append(words, flags...)
-	if a.endpointsTyped {
-		words = append(words, "--endpoints", strings.Join(a.endpoints, ","))
-	}
+	words = append(words, a.clusterFlags...)
 	if strings.HasPrefix(key, "-") {
 		words = append(words, "--", key)
 	}
 	return a.commandLine(words...)
+}
+
+// typedClusterFlags returns the value for a.clusterFlags. Call it before the environment is applied to cmd.
+func (a *app) typedClusterFlags(cmd *cobra.Command) (words []string) {
+	if cmd.Flags().Changed("endpoints") {
+		words = append(words, "--endpoints", strings.Join(a.endpoints, ","))
+	}
+	for _, name := range []string{"cluster-id", "tls-cert", "tls-key", "tls-ca", "token-file"} {
+		if f := cmd.Flags().Lookup(name); f != nil && f.Changed {
+			words = append(words, "--"+name, f.Value.String())
+		}
+	}
+	return words
 }
 
 // commandLine returns a shell-quoted leasenode command.
