@@ -12,7 +12,7 @@ type WrongClusterError struct {
 }
 
 func (e *WrongClusterError) Error() string {
-	advice := "check the endpoints; if the cluster was replaced on purpose, restart the client"
+	advice := "check the endpoints; if the cluster was replaced on purpose, restart the client without the old ID"
 	if e.Successor {
 		advice = "it was restored from that cluster, so retry with the new ID"
 	}

@@ -46,8 +46,7 @@ var ErrUnavailable error = &sentinelError{CodeUnavailable, "unavailable: not app
 // request ID, or read the key.
 var ErrOutcomeUnknown error = &sentinelError{
 	CodeOutcomeUnknown,
-	"outcome unknown: the request may have been applied; " +
-		"retry it unchanged (an acquire with the same request ID), or read the key",
+	"outcome unknown: the request may have been applied; retry it unchanged",
 }
 
 // ErrUnauthenticated means that the node could not authenticate the client. Nothing was changed.
@@ -97,17 +96,17 @@ func (e *LostError) Error() string {
 	r := e.Record
 	switch {
 	case r.Epoch == 0:
-		return fmt.Sprintf("%q was never granted, or was retired: acquire it first, or check its spelling", r.Key)
+		return fmt.Sprintf("%q was never granted, or was retired: check its spelling", r.Key)
 	case r.Evicted && e.Remaining > 0:
 		return fmt.Sprintf("the lease of %q, epoch %d of %q, was evicted and expires within %v: "+
 			"stop, then release it or let it expire",
 			r.Key, r.Epoch, r.Owner, e.Remaining.Round(time.Millisecond))
 	case e.Remaining == 0:
-		return fmt.Sprintf("%q is not held; its latest lease, epoch %d of %q, has ended: stop, and acquire again",
+		return fmt.Sprintf("%q is not held; its latest lease, epoch %d of %q, has ended: stop using the key",
 			r.Key, r.Epoch, r.Owner)
 	default:
 		return fmt.Sprintf("%q is held by %q at epoch %d, not by the given owner at the given epoch: "+
-			"stop, and acquire again if that was you",
+			"stop using the key",
 			r.Key, r.Owner, r.Epoch)
 	}
 }

@@ -77,7 +77,7 @@ func TestErrorMessagesGiveCauseAndRemedy(t *testing.T) {
 		},
 		"never granted": {
 			&lease.LostError{Record: lease.Record{Key: "the/key"}},
-			[]string{`"the/key"`, "never granted", "acquire"},
+			[]string{`"the/key"`, "never granted", "spelling"},
 		},
 		"over": {
 			&lease.LostError{Record: record},
@@ -147,7 +147,7 @@ func TestErrorMessagesGiveCauseAndRemedy(t *testing.T) {
 			[]string{"evict is not supported yet", "retry", "--hold-version"},
 		},
 		"unavailable": {lease.ErrUnavailable, []string{"not applied", "retry"}},
-		"unknown":     {lease.ErrOutcomeUnknown, []string{"may have been applied", "same request ID"}},
+		"unknown":     {lease.ErrOutcomeUnknown, []string{"may have been applied", "retry it unchanged"}},
 	} {
 		for _, part := range c.want {
 			if !strings.Contains(c.err.Error(), part) {
@@ -156,6 +156,12 @@ func TestErrorMessagesGiveCauseAndRemedy(t *testing.T) {
 		}
 		if name == "released" && (strings.Contains(c.err.Error(), "fenced") || strings.Contains(c.err.Error(), "acquire")) {
 			t.Errorf("Error() after a release = %q, want no mention of fencing or acquiring", c.err)
+		}
+		// Releases and evictions fail with these too.
+		if code := lease.CodeOf(c.err); code == lease.CodeLost || code == lease.CodeOutcomeUnknown {
+			if strings.Contains(c.err.Error(), "acquire") {
+				t.Errorf("%s: Error() = %q, want no advice on acquiring", name, c.err)
+			}
 		}
 		if strings.Contains(c.err.Error(), "\n") {
 			t.Errorf("%s: %q is not one line", name, c.err)

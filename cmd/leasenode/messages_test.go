@@ -63,7 +63,7 @@ func TestMessageForUnknownKey(t *testing.T) {
 		assert.Equal(t, outcome{
 			exitLost,
 			"",
-			`leasenode: "k" was never granted, or was retired: acquire it first, or check its spelling` + "\n",
+			`leasenode: "k" was never granted, or was retired: check its spelling` + "\n",
 		}, got, command)
 	}
 }
@@ -81,7 +81,7 @@ func TestMessageForWrongOwnerOrEpoch(t *testing.T) {
 	for args, want := range map[string]string{
 		"--owner a --epoch 99": `"k" is held by "a" at epoch 2; epoch 99 was never granted: check --epoch`,
 		"--owner b --epoch 2":  `"k" is held by "a" at epoch 2, not by "b": check --owner`,
-		"--owner b --epoch 1":  `"k" is held by "a" at epoch 2; the lease with epoch 1 has ended: stop work and acquire the key again`,
+		"--owner b --epoch 1":  `"k" is held by "a" at epoch 2; the lease with epoch 1 has ended: stop using the key`,
 	} {
 		for _, command := range []string{"renew", "release", "forget"} {
 			store, _ := pausedStore()

@@ -51,7 +51,7 @@ func (o *ownership) explain(err error) error {
 	case o.epoch == r.Epoch && o.owner != r.Owner:
 		return &rejectionError{held + fmt.Sprintf(", not by %q: check --owner", o.owner), err}
 	default:
-		advice := fmt.Sprintf("; the lease with epoch %d has ended: stop work and acquire the key again", o.epoch)
+		advice := fmt.Sprintf("; the lease with epoch %d has ended: stop using the key", o.epoch)
 		return &rejectionError{held + advice, err}
 	}
 }
