@@ -109,7 +109,7 @@ func (n *Node) bootstrapOrJoin(ctx context.Context) (peer.Membership, string, er
 
 	// Case 3: the other initial members already have a cluster, as after this node has lost its disk.
 	n.cannotInit.Store(&lease.InitError{
-		Problem: existsErr.Error() + "; to create a new cluster instead, stop that one and restart this node",
+		Problem: existsErr.Error() + "; for a separate cluster, list none of that one's nodes in --cluster",
 	})
 	members, err = peer.Join(ctx, n.port, existsErr.Members)
 	return members, addedMessage, err

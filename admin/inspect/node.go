@@ -102,7 +102,7 @@ func (n *dataDir) readIdentity() error {
 			Part:     PartIdentity,
 			File:     path,
 			Location: "directory entry",
-			Message:  fmt.Sprintf("identity file %s is missing: replace the member (leasenode member replace)", path),
+			Message:  fmt.Sprintf("identity file %s is missing: %s", path, storage.RecoveryAdvice),
 		})
 		return nil
 	case errors.As(err, &ioErr):

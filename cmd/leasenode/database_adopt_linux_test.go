@@ -110,7 +110,7 @@ func TestWrongPairingsExitWithTheRemedyAndChangeNothing(t *testing.T) {
 
 		result := wrong.exec("k", "true")
 		require.Equal(t, exitFailed, result.code)
-		require.Regexp(t, "[Cc]orrect --sqlite", result.stderr)
+		require.Regexp(t, "(correct|Check) --sqlite", result.stderr)
 
 		result = wrong.run("database", "adopt", "tenants", "--sqlite", wrong.store)
 		require.Equal(t, exitFailed, result.code)

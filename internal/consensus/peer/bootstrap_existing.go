@@ -64,7 +64,7 @@ func (e *ClusterExistsError) Error() string {
 		return fmt.Sprintf("a node in --cluster already belongs to cluster %s, of which %q is not a member: correct --cluster, or add this node (leasenode member add %s)",
 			e.Members.ClusterID(), e.ID, e.ID)
 	}
-	return fmt.Sprintf("cluster %s knows %q with another data directory: use that directory (never an older copy) or, if it is lost or corrupt, replace the member (leasenode member replace %s)",
+	return fmt.Sprintf("cluster %s knows %q with another data directory: use that directory (never an older copy) or, if it is lost or corrupt, replace the member (leasenode member replace %s), which needs a quorum of the others",
 		e.Members.ClusterID(), e.ID, e.ID)
 }
 

@@ -119,8 +119,8 @@ func TestWipedNodesCannotBootstrapASecondCluster(t *testing.T) {
 	wiped := []*testPeer{ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))}
 	_, errs := ps.bootstrap(timeoutContext(t, time.Minute), wiped...)
 	for i, err := range errs {
-		if err == nil || !strings.Contains(err.Error(), "another data directory") {
-			t.Errorf("Bootstrap(wiped %s) = %v, want an error about another data directory", wiped[i].identity.ID, err)
+		if err == nil || !strings.Contains(err.Error(), "another data directory") || !strings.Contains(err.Error(), "quorum") {
+			t.Errorf("Bootstrap(wiped %s) = %v, want an error about another data directory, and the need for a quorum", wiped[i].identity.ID, err)
 		}
 	}
 }

@@ -400,3 +400,11 @@ func TestOpenDoesNotReplaceMissingLog(t *testing.T) {
 	}
 	checkUnchanged(t, cfg.Dir, before)
 }
+
+// The last copy of the state may be in the corrupt directory, and an empty node without a cluster asks for init.
+func TestAdviceOnDataLossKeepsTheDirectoryWithoutAQuorum(t *testing.T) {
+	for _, err := range []error{&storage.CorruptError{}, &storage.GapError{}} {
+		require.ErrorContains(t, err, "if the other nodes have a leader, move")
+		require.ErrorContains(t, err, "otherwise keep the directory")
+	}
+}

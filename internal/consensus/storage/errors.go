@@ -5,8 +5,11 @@ import (
 	"fmt"
 )
 
-// recoveryAdvice is appended to errors that report data loss.
-const recoveryAdvice = "move the data directory aside, start with an empty one and replace the member (leasenode member replace); never restore an older copy; see docs/operations/data-corruption.md"
+// RecoveryAdvice is appended to errors that report the loss of a node's data. Without a quorum, a member cannot be
+// replaced, and its directory may have the last copy of the state.
+const RecoveryAdvice = "if the other nodes have a leader, move the data directory aside, start with an empty one " +
+	"and replace the member (leasenode member replace); otherwise keep the directory, and recover from quorum loss; " +
+	"never restore an older copy of it; see docs/operations/data-corruption.md"
 
 // CorruptError means that a file failed verification. Unverified data is never used.
 type CorruptError struct {
@@ -21,7 +24,7 @@ type CorruptError struct {
 }
 
 func (e *CorruptError) Error() string {
-	return fmt.Sprintf("%s is corrupt at %s: %s: %s", e.File, e.Location, e.Problem, recoveryAdvice)
+	return fmt.Sprintf("%s is corrupt at %s: %s: %s", e.File, e.Location, e.Problem, RecoveryAdvice)
 }
 
 // Error is the first failure of a store. All later writes to any store of the node fail with it.
@@ -78,7 +81,7 @@ type GapError struct {
 
 func (e *GapError) Error() string {
 	return fmt.Sprintf("%s: log entries %d to %d are missing from the log and from all usable snapshots (the newest ends at %d): %s",
-		e.Dir, e.From, e.To, e.Snapshot, recoveryAdvice)
+		e.Dir, e.From, e.To, e.Snapshot, RecoveryAdvice)
 }
 
 // HangError means that a disk operation hung and the node must exit.

@@ -144,8 +144,8 @@ func (e bindingError) Error() string { return string(e) }
 func (bindingError) Unwrap() error   { return ErrWrongStore }
 
 func (s *Store) wrongStore(reason string) error {
-	return bindingError(fmt.Sprintf(`cannot use the store %s: %s. Correct --sqlite or --endpoints or, `+
-		`if the change is intended, run "%s"`, s.location(), reason, s.adoptCommand()))
+	return bindingError(fmt.Sprintf(`cannot use the store %s: %s. Check --sqlite, its mount and --endpoints. `+
+		`Only if the change is intended, run "%s" against the same cluster`, s.location(), reason, s.adoptCommand()))
 }
 
 // deposedError does not suggest an adoption, which could undo the one that has deposed this process.

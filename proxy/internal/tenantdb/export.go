@@ -107,8 +107,9 @@ func (s *Store) Export(ctx context.Context, req ExportRequest) (result Exported,
 		return err
 	})
 	if corrupt, ok := errors.AsType[corruptError](err); ok && !req.At.IsZero() {
-		err = fmt.Errorf("%v, and no version up to that time is intact; "+
-			`put the objects back, import a backup, or erase the tenant with "leasenode forget --evict"`, corrupt.cause)
+		err = fmt.Errorf("%v, and no version up to that time is intact; put the objects back, or try a later time. "+
+			`Only if the current version is corrupt too, import a backup, or erase the tenant with "leasenode forget --evict"`,
+			corrupt.cause)
 	}
 	if err != nil {
 		if len(result.Strays) > 0 {

@@ -135,7 +135,7 @@ func TestTenantThatCannotStartGetsFewMarkers(t *testing.T) {
 		require.ErrorIs(t, r.startError(acme), ErrCorrupt)
 	}
 	_, err := r.export(time.Now())
-	require.ErrorContains(t, err, "no version up to that time is intact")
+	require.ErrorContains(t, err, "no version up to that time is intact; put the objects back, or try a later time")
 	markers, _ := r.files("epoch-")
 	require.LessOrEqual(t, len(markers), maxEarlyMarkers+1)
 }
