@@ -21,7 +21,7 @@ import (
 // trusted ones. Every connection is therefore registered with its source (Track), which closes it in that case.
 
 const (
-	// Every expiryInterval, the node warns about certificates that expire within expiryWarning.
+	// Every expiryInterval, the node warns about certificates that have expired, or do so within expiryWarning.
 	expiryInterval = 12 * time.Hour
 	expiryWarning  = 7 * 24 * time.Hour
 )
@@ -71,7 +71,7 @@ func (n *Node) openCertificate(use string, files tlsfiles.Files, ports ...*net.L
 		ConstLabels: prometheus.Labels{"certificate": use},
 	}, func() float64 { return float64(source.CAExpires().Unix()) }))
 
-	n.wg.Go(func() { n.warnOfExpiry(n.ctx, use, source) })
+	n.wg.Go(func() { n.watchExpiry(n.ctx, use, source) })
 	n.closeRevoked(use, source, ports)
 	return source, nil
 }
@@ -143,15 +143,31 @@ func (n *Node) dialPeer(ctx context.Context, addr string) (net.Conn, error) {
 	return connlimit.OnClose(conn, untrack), nil
 }
 
-// warnOfExpiry periodically logs a warning while a certificate is close to expiry.
-func (n *Node) warnOfExpiry(ctx context.Context, use string, source *tlsfiles.Source) {
-	ticker := time.NewTicker(expiryInterval)
+// watchExpiry periodically logs while a certificate has expired or is close to that.
+//
+// Only the certificate for clients affects readiness. Peers keep their connections, so the node can still serve.
+func (n *Node) watchExpiry(ctx context.Context, use string, source *tlsfiles.Source) {
+	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
+	var warnedAt time.Time
+	wasExpired := false
 	for {
-		if expires := source.Expires(); time.Until(expires) < expiryWarning {
-			n.deps.Logger.Warn("certificate or its CA expires soon: replace its files; no restart is needed",
-				"certificate", use, "expires", expires)
+		expires := source.Expires()
+		expired := time.Now().After(expires)
+		if use == "client" {
+			n.certificateExpired.Store(expired)
 		}
+		isDue := time.Since(warnedAt) > expiryInterval || expired != wasExpired
+		if isDue && time.Until(expires) < expiryWarning {
+			state := "expires soon"
+			if expired {
+				state = "has expired"
+			}
+			n.deps.Logger.Warn("certificate or its CA "+state+": replace its files; no restart is needed",
+				"certificate", use, "expires", expires)
+			warnedAt = time.Now()
+		}
+		wasExpired = expired
 		select {
 		case <-ctx.Done():
 			return

@@ -88,6 +88,11 @@ func comparedMembers(self api.Config) (compared []api.Member, voters []string) {
 // logProblem returns why the node is not ready, or "" if nothing is wrong. It logs a change from previous.
 func (n *Node) logProblem(previous string) string {
 	problem := n.condition().Problem
+	// A problem can give way to another reason, as when a leader without a quorum steps down. Those reasons alone are
+	// not logged, because every start and election has them.
+	if err := n.health.NotReady(); err != nil && previous != "" {
+		problem = err.Error()
+	}
 	switch problem {
 	case previous:
 	case "":

@@ -49,6 +49,8 @@ func (n *Node) condition() api.Condition {
 		c.Problem = "stalled: the node is not applying committed entries"
 	case n.progress.lagging.Load():
 		c.Problem = "catching up: the node is far behind the others"
+	case n.certificateExpired.Load():
+		c.Problem = "certificate expired: clients cannot connect until --tls-cert or its CA is renewed"
 	}
 	return c
 }

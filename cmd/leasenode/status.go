@@ -35,7 +35,7 @@ works without a leader or quorum.
   warning  non-loopback ports that are served without TLS
   restore  a restore or hold-off is blocking grants; does not affect the exit code
 
-Exit codes: 0 a leader is serving; 5 no leader is serving (the status is still printed) or
+Exit codes: 0 the leader is healthy; 5 no leader is healthy (the status is still printed) or
 no node responds.`,
 		Example: `  leasenode status
   leasenode status -o json | jq -r .leader`,

@@ -154,3 +154,39 @@ func TestCertificateExpiryIsReported(t *testing.T) {
 		t.Errorf("the metrics do not have %s", want)
 	}
 }
+
+// A node's certificate for clients expires while it runs. The status from another node must show that, until the files
+// are replaced.
+func TestNodeWithAnExpiredCertificateIsUnhealthy(t *testing.T) {
+	t.Parallel()
+	a := newAuthority(t)
+	c := secureCluster(t, a, 3)
+	secure := c.configure
+	o := observe(c, nil)
+	observed := c.configure
+	c.configure = func(cfg *node.Config, deps *node.Deps) {
+		secure(cfg, deps)
+		observed(cfg, deps)
+		if cfg.ID == "n1" {
+			cfg.TLS = a.files("api", "127.0.0.1")
+		}
+	}
+	c.startAll()
+	cl := c.dial()
+	awaitProblem := func(want string) {
+		c.eventually("n1 has the problem "+want, func(ctx context.Context) bool {
+			s, err := cl.Status(ctx)
+			if err != nil {
+				return false
+			}
+			problem, _, _ := strings.Cut(s.Members[0].Problem, ":")
+			return problem == want && s.Members[0].Healthy == (want == "")
+		})
+	}
+	awaitProblem("")
+	a.filesUntil(time.Now().Add(time.Second), "api", "127.0.0.1")
+	awaitProblem("certificate expired")
+	c.eventually("the node logs it", func(context.Context) bool { return strings.Contains(o.logs["n1"].String(), "has expired") })
+	a.files("api", "127.0.0.1")
+	awaitProblem("")
+}

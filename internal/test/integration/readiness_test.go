@@ -142,3 +142,33 @@ func TestLeaderWithoutAQuorumIsNotReadyBeforeRaftNotices(t *testing.T) {
 	c.Start((leader + 1) % 3)
 	c.awaitHealth(leader, client.Health{Serving: true, Ready: true})
 }
+
+// The leader loses its quorum, and later steps down. That ends its first problem, but does not make it ready.
+func TestLogResolvesAProblemOnlyWhenTheNodeIsReady(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for the leader to step down")
+	}
+	t.Parallel()
+	c := newCluster(t, 3)
+	o := observe(c, nil)
+	c.monitorOften()
+	c.startAll()
+	leader := c.leader()
+	// awaitLog waits for text, and returns what was logged since the loss of the quorum.
+	awaitLog := func(text string) (since string) {
+		c.eventually("the node logs "+text, func(context.Context) bool {
+			log := o.logs[c.Peers[leader].ID].String()
+			_, since, _ = strings.Cut(log, `not ready: problem="no contact: a quorum`)
+			return strings.Contains(since, text)
+		})
+		return since
+	}
+
+	c.Stop((leader + 1) % 3)
+	c.Stop((leader + 2) % 3)
+	if log := awaitLog(`not ready: problem="no leader is known"`); strings.Contains(log, "problem resolved") {
+		t.Fatalf("the log reports a resolution without a quorum:\n%s", log)
+	}
+	c.Start((leader + 1) % 3)
+	awaitLog("problem resolved")
+}
