@@ -58,7 +58,12 @@ func (r *lockCall) abandon(ctx context.Context, h *holder.Holder, cause error) e
 	ctx, cancel := context.WithTimeout(ctx, r.app.timeout)
 	defer cancel()
 	ctx, stopWatching := r.app.cancelOnSignal(ctx, cancelDelay)
+	slow := outageTimer{report: func() {
+		r.printProgress("trying to release %q, in case it was granted; send a signal to exit without that", r.key)
+	}}
+	slow.start(time.Second)
 	_ = h.Shutdown(ctx) // if this fails, the grant expires
+	slow.stop()
 	caught := stopWatching()
 	if caught != 0 {
 		return supervisor.SignalError(caught, cause)

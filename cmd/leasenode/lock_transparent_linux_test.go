@@ -360,7 +360,7 @@ func lockEvicted(t *testing.T, d *devCluster) {
 }
 
 // The cluster dies while lock waits. The first SIGTERM ends the wait, and another must end the cleanup, which
-// would otherwise try for --timeout to release a possible grant.
+// says that it is trying to release a possible grant, and would do so for --timeout.
 func TestLockStopsCleanupOnSignal(t *testing.T) {
 	t.Parallel()
 	d := startDev(t, 1)
@@ -369,6 +369,8 @@ func TestLockStopsCleanupOnSignal(t *testing.T) {
 	l := d.wrapper(t, "busy", "--timeout", "1h").start(t, "echo never")
 	l.awaitOutput(t, "waiting")
 	d.kill(t, "n1")
+	l.terminate(t)
+	l.awaitOutput(t, `trying to release "busy"`)
 	polltest.Eventually(t, waitTimeout, "lock exits", func() bool {
 		return l.cmd.Process.Signal(syscall.SIGTERM) != nil
 	})
