@@ -96,7 +96,7 @@ func (e *LostError) Error() string {
 	r := e.Record
 	switch {
 	case r.Epoch == 0:
-		return fmt.Sprintf("%q was never granted, or was retired: check its spelling", r.Key)
+		return fmt.Sprintf("%q was never granted in this cluster, or was retired: check its spelling", r.Key)
 	case r.Evicted && e.Remaining > 0:
 		return fmt.Sprintf("the lease of %q, epoch %d of %q, was evicted and expires within %v: "+
 			"stop, then release it or let it expire",

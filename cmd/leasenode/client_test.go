@@ -141,7 +141,7 @@ func TestErrorOutputAndExitCodes(t *testing.T) {
 func TestTableOutput(t *testing.T) {
 	store, clock := pausedStore()
 	i := invocation{cluster: fakeCluster{Store: store, status: twoOfThree()}}
-	assert.Equal(t, "k was never granted, or was retired\n", i.run("get", "k").stdout, "never granted")
+	assert.Equal(t, "k was never granted in this cluster, or was retired\n", i.run("get", "k").stdout, "never granted")
 	assert.Equal(t, "no keys found\n", i.run("list").stdout, "no keys")
 	assert.Equal(t, "no history entries\n", i.run("history").stdout, "no history")
 	assert.Equal(t, `acquired k: epoch 1, 12.3s left

@@ -68,7 +68,7 @@ func (a *app) get(ctx context.Context, req lease.GetRequest) error {
 func printRecord(w io.Writer, result lease.Result) {
 	r := result.Record
 	if r.Epoch == 0 {
-		fmt.Fprintf(w, "%s was never granted, or was retired\n", quote.Cell(r.Key))
+		fmt.Fprintf(w, "%s was never granted in this cluster, or was retired\n", quote.Cell(r.Key))
 		return
 	}
 

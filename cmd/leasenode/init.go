@@ -81,7 +81,11 @@ func (a *app) initCluster(ctx context.Context, floor uint64) error {
 		}
 		output := initJSON{ClusterID: result.ClusterID, EpochFloor: floor, Existed: result.Existed}
 		return a.show(output, func(w io.Writer) {
-			fmt.Fprintf(w, "%s, with epoch floor %d\n", initText(result), floor)
+			text := initText(result)
+			if !result.Existed || floor > 0 { // an existing cluster may have higher epochs from a restore
+				text += fmt.Sprintf(", with epoch floor %d", floor)
+			}
+			fmt.Fprintln(w, text)
 		})
 	})
 }

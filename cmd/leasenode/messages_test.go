@@ -63,9 +63,20 @@ func TestMessageForUnknownKey(t *testing.T) {
 		assert.Equal(t, outcome{
 			exitLost,
 			"",
-			`leasenode: "k" was never granted, or was retired: check its spelling` + "\n",
+			`leasenode: "k" was never granted in this cluster, or was retired: check its spelling` + "\n",
 		}, got, command)
 	}
+}
+
+// initializedCluster is a cluster that exists already.
+type initializedCluster struct{ fakeCluster }
+
+func (initializedCluster) Init(context.Context, lease.InitRequest) (lease.InitResult, error) {
+	return lease.InitResult{ClusterID: "c1", Existed: true}, nil
+}
+
+func TestInitClaimsNoFloorForAClusterThatMayBeRestored(t *testing.T) {
+	assert.Equal(t, "cluster c1 was already initialized\n", invocation{cluster: initializedCluster{}}.run("init").stdout)
 }
 
 // confirmed returns a command, with the confirmation that release needs.
