@@ -1,9 +1,8 @@
-// Command controller runs a controller-runtime manager on the replica that holds a lease.
+// Command controller runs a controller-runtime manager that elects its leader with leasenode.
 package main
 
 import (
 	"context"
-	"errors"
 	"flag"
 	"log"
 	"log/slog"
@@ -15,13 +14,11 @@ import (
 
 	"github.com/go-logr/logr"
 	corev1 "k8s.io/api/core/v1"
-	"k8s.io/client-go/rest"
 	"sigs.k8s.io/controller-runtime/pkg/builder"
 	"sigs.k8s.io/controller-runtime/pkg/client/config"
-	"sigs.k8s.io/controller-runtime/pkg/controller"
+	"sigs.k8s.io/controller-runtime/pkg/healthz"
 	ctrllog "sigs.k8s.io/controller-runtime/pkg/log"
 	"sigs.k8s.io/controller-runtime/pkg/manager"
-	"sigs.k8s.io/controller-runtime/pkg/metrics/server"
 	"sigs.k8s.io/controller-runtime/pkg/reconcile"
 
 	"github.com/leasenode/leasenode/holder"
@@ -29,22 +26,20 @@ import (
 )
 
 func main() {
+	var options manager.Options
 	endpoints := flag.String("endpoints", "127.0.0.1:7201,127.0.0.1:7202,127.0.0.1:7203", "leasenode endpoints")
+	flag.StringVar(&options.HealthProbeBindAddress, "probes", "0", "address for /readyz, or 0 for none")
+	flag.StringVar(&options.Metrics.BindAddress, "metrics", "0", "address for /metrics, or 0 for none")
 	flag.Parse()
 
-	err := run(strings.Split(*endpoints, ","))
-	if err != nil && !errors.Is(err, context.Canceled) {
+	if err := run(strings.Split(*endpoints, ","), options); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func run(endpoints []string) error {
+func run(endpoints []string, options manager.Options) error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	host, err := os.Hostname()
-	if err != nil {
-		return err
-	}
 
 	c, err := client.Dial(endpoints)
 	if err != nil {
@@ -52,60 +47,38 @@ func run(endpoints []string) error {
 	}
 	defer c.Close()
 
-	h, err := holder.New(c, holder.Config{Owner: host, TTL: 15 * time.Second})
+	h, err := holder.New(c, holder.Config{TTL: 15 * time.Second})
 	if err != nil {
 		return err
 	}
-	defer h.Close()
+	leader := &lock{holder: h, key: "controllers/configmaps"}
+	options.LeaderElection = true
+	options.LeaderElectionResourceLockInterface = leader
 
 	ctrllog.SetLogger(logr.FromSlogHandler(slog.Default().Handler()))
 	kube, err := config.GetConfig()
 	if err != nil {
 		return err
 	}
-
-	work := runManager(kube, func(_ context.Context, req reconcile.Request, epoch uint64) error {
-		log.Printf("reconciling %s at epoch %d", req, epoch)
-		return nil
-	})
-
-	// Run the manager whenever this replica holds the lease. If it does not stop in time, exit the process.
-	exit := func(*holder.Lease) {
-		log.Fatal("the manager is still running without the lease")
+	mgr, err := manager.New(kube, options)
+	if err != nil {
+		return err
 	}
-	return h.Run(ctx, "controllers/configmaps", work, holder.WithReacquire(), holder.WithHardDeadline(exit))
-}
+	if err := mgr.AddReadyzCheck("ping", healthz.Ping); err != nil {
+		return err
+	}
 
-// reconciler reconciles one object. epoch is the fencing token for external systems.
-type reconciler func(ctx context.Context, req reconcile.Request, epoch uint64) error
-
-// runManager returns work that reconciles ConfigMaps until its context ends. Each run creates a
-// manager, because a stopped manager cannot be restarted.
-func runManager(kube *rest.Config, r reconciler) holder.Work {
-	return func(ctx context.Context, l *holder.Lease) error {
-		mgr, err := manager.New(kube, manager.Options{
-			// No timeout: the lease must not be released while a reconciler runs.
-			GracefulShutdownTimeout: new(time.Duration(-1)),
-			Metrics:                 server.Options{BindAddress: "0"},
-		})
-		if err != nil {
-			return err
-		}
-
-		reconcileIfHeld := func(ctx context.Context, req reconcile.Request) (reconcile.Result, error) {
-			if err := l.Check(); err != nil {
-				return reconcile.Result{}, err
-			}
-			err := r(ctx, req, l.Epoch())
+	reconciler := func(_ context.Context, req reconcile.Request) (reconcile.Result, error) {
+		// After a pause, a reconciler can run before the lock exits the process.
+		if err := leader.lease.Check(); err != nil {
 			return reconcile.Result{}, err
 		}
-		err = builder.ControllerManagedBy(mgr).
-			For(&corev1.ConfigMap{}).
-			WithOptions(controller.Options{SkipNameValidation: new(true)}). // each run reuses the name
-			Complete(reconcile.Func(reconcileIfHeld))
-		if err != nil {
-			return err
-		}
-		return mgr.Start(ctx)
+		log.Printf("reconciling %s at epoch %d", req, leader.lease.Epoch())
+		return reconcile.Result{}, nil
 	}
+	err = builder.ControllerManagedBy(mgr).For(&corev1.ConfigMap{}).Complete(reconcile.Func(reconciler))
+	if err != nil {
+		return err
+	}
+	return leader.run(ctx, mgr)
 }
