@@ -54,7 +54,7 @@ func TestReadmePrintsWhatItShows(t *testing.T) {
 	nodes := strings.NewReplacer(":7201", fmt.Sprint(":", ports), ":7202", fmt.Sprint(":", ports+1),
 		":7203", fmt.Sprint(":", ports+2))
 	page := parseTutorial(nodes.Replace(withFreePorts(t, readText(t, "../../README.md"))))
-	for _, use := range []string{"make run", "--endpoints", "--faults partition", "go run main.go", "--sqlite"} {
+	for _, use := range []string{"make run", "--endpoints", "--faults partition", "leasenode lock", "go run main.go", "--sqlite"} {
 		require.Contains(t, page.script, use)
 	}
 	dir := cloneWorkTree(t)
