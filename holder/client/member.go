@@ -30,7 +30,7 @@ func (c *Client) ChangeMember(ctx context.Context, change lease.MemberChange) er
 	}
 	_, err := administer(ctx, c.conns, do)
 	switch {
-	case retry.Unserved(err):
+	case retry.Unserved(err) && !IsServerError(err): // a node names the change itself
 		return fmt.Errorf("%s: %w", change, err)
 	case err == nil && change.Action == lease.MemberRemove:
 		c.conns.noteRemoved(change.ID)

@@ -2,6 +2,8 @@ package client_test
 
 import (
 	"context"
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -64,6 +66,20 @@ func TestAdminRetriesPreserveUnknownOutcome(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestMemberChangeIsNamedOnceInItsError(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		change := lease.MemberChange{Action: lease.MemberTransfer, ID: "b"}
+		nodes, c := startInBubble(t, 1, nil)
+		nodes[0].set(func() {
+			nodes[0].fault = func(context.Context, int, serveCall) (any, error) {
+				return nil, wire.StatusOf(fmt.Errorf("%s: %w", change, lease.ErrUnavailable), wire.Leader{}).Err()
+			}
+		})
+		err := c.ChangeMember(timeoutContext(t, time.Second), change)
+		require.Equal(t, 1, strings.Count(err.Error(), change.String()), err)
+	})
 }
 
 // The address of a removed node is still a configured endpoint, at which another node may start.

@@ -53,7 +53,8 @@ func (e *LastAttemptError) Unwrap() error { return e.Err }
 // outcome of the whole call is unknown, so the result does not match [lease.ErrUnavailable].
 func GiveUp(ctx context.Context, lastErr, unknownErr error) error {
 	if unknownErr != nil && !errors.Is(lastErr, lease.ErrOutcomeUnknown) {
-		lastErr = fmt.Errorf("%w; then: %v", unknownErr, lastErr) // %v, so that lastErr no longer matches
+		// %v, so that lastErr no longer matches.
+		lastErr = fmt.Errorf("%w; only a later attempt got: %v", unknownErr, lastErr)
 	}
 	ctxErr := ContextError(ctx)
 	if ctxErr == nil {
