@@ -196,6 +196,9 @@ func (set *holderSet) restartExited() {
 		if !hp.hasExited() || set.now() < hp.startedAt+restartInterval {
 			continue
 		}
+		if errors.Is(hp.invalidReport, workload.ErrNoEpoch) {
+			continue // so that stop returns it
+		}
 		next, err := set.launch(hp.spec)
 		if err == nil {
 			set.running[n] = next
@@ -240,7 +243,8 @@ func (hp *holderProcess) signalExit(signal func(*exec.Cmd) error) {
 // finish waits for a process to exit, and kills it at the deadline.
 //
 // An invalid report or an unexpected exit is an error, because the holder's reports are then incomplete. A workload
-// that reports only writes claims nothing that a missing line could falsify, so it only gets a note.
+// that reports only writes claims nothing that a missing line could falsify, so it only gets a note, unless it
+// may have written without a lease.
 func (set *holderSet) finish(hp *holderProcess, deadline time.Time) error {
 	select {
 	case <-hp.done:
@@ -259,7 +263,7 @@ func (set *holderSet) finish(hp *holderProcess, deadline time.Time) error {
 		problems = append(problems,
 			fmt.Errorf("%s exited by itself: %w (see holders/%s)", hp.name, hp.unexpectedExit, filepath.Base(hp.spec.log)))
 	}
-	if !set.ledger.ReportsOnlyWrites() {
+	if !set.ledger.ReportsOnlyWrites() || errors.Is(hp.invalidReport, workload.ErrNoEpoch) {
 		return errors.Join(errors.Join(problems...), hp.log.Close())
 	}
 	for _, problem := range problems {

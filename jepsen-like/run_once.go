@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
@@ -42,9 +44,10 @@ type chaosRun struct {
 	processes       *holderSet          // the holders
 	nodeClients     []workload.Endpoint // one for each node; they neither retry nor fail over
 	watchers        *workload.Watchers
-	warnings        []string // problems other than violations
-	interrupted     bool     // a signal has ended the run early
-	workloadStarted bool     // the run got past its setup, so its history is worth checking
+	warnings        []string    // problems other than violations
+	interrupted     bool        // a signal has ended the run early
+	workloadStarted bool        // the run got past its setup, so its history is worth checking
+	keyIsImplied    atomic.Bool // a report has named no key
 }
 
 // result is the outcome of a run, before checking.
@@ -156,6 +159,10 @@ func (t *chaosRun) runOn(ctx context.Context, sys system) error {
 
 	t.interrupted = ctx.Err() != nil
 	runErr = errors.Join(runErr, t.processes.stop())
+	if err := t.checkImpliedKey(ctx, sys); err != nil { // again, because the workload may have acquired another
+		t.workloadStarted = false // its history mixes the epochs of several keys
+		runErr = err
+	}
 	t.warnings = append(t.warnings, t.processes.notes...)
 	t.ledger.Close()
 	if t.broken == "" { // a node with an injected bug may never report a digest
@@ -240,7 +247,11 @@ func (s *probeSink) AddRecovery(r history.Recovery) {
 
 // startHolders starts the built-in holders or the user's workload.
 func (t *chaosRun) startHolders(ctx context.Context, sys system) error {
-	t.processes.key = sync.OnceValue(func() string { return t.findWorkloadKey(ctx, sys) })
+	t.processes.key = sync.OnceValue(func() string {
+		t.keyIsImplied.Store(true)
+		key, _ := t.findWorkloadKey(ctx, sys) // checkImpliedKey reports the error
+		return key
+	})
 	for _, dir := range []string{"holders", "resource"} {
 		if err := os.MkdirAll(filepath.Join(t.dir, dir), 0o755); err != nil {
 			return err
@@ -256,9 +267,18 @@ func (t *chaosRun) startHolders(ctx context.Context, sys system) error {
 		}
 	}
 	if t.hasWorkload() {
-		return t.awaitReport(ctx)
+		return cmp.Or(t.awaitReport(ctx), t.checkImpliedKey(ctx, sys))
 	}
 	return nil
+}
+
+// checkImpliedKey fails if a report has named no key, and could mean several.
+func (t *chaosRun) checkImpliedKey(ctx context.Context, sys system) error {
+	if !t.keyIsImplied.Load() {
+		return nil
+	}
+	_, err := t.findWorkloadKey(ctx, sys)
+	return err
 }
 
 // reportHelp says what a workload must print.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/leasenode/leasenode/holder/client"
@@ -62,8 +63,8 @@ func (t *chaosRun) startCluster(ctx context.Context) (system, error) {
 const workloadKey = keyPrefix + "w1"
 
 // findWorkloadKey returns the key of a workload whose reports name none. That is workloadKey, unless the workload
-// ignores it and has acquired exactly one key of its own.
-func (t *chaosRun) findWorkloadKey(ctx context.Context, sys system) string {
+// ignores it and has acquired a key of its own. With several of those, it also returns an error.
+func (t *chaosRun) findWorkloadKey(ctx context.Context, sys system) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, t.recovery)
 	defer cancel()
 	// After an error, findVictim reports that workloadKey is not held.
@@ -74,10 +75,14 @@ func (t *chaosRun) findWorkloadKey(ctx context.Context, sys system) string {
 			keys = append(keys, key)
 		}
 	}
-	if len(keys) != 1 {
-		return workloadKey
+	switch {
+	case len(keys) == 0 || slices.Contains(keys, workloadKey):
+		return workloadKey, nil
+	case len(keys) > 1:
+		return keys[0], fmt.Errorf(`the workload has acquired %q and %q, but "wrote EPOCH" names no key: `+
+			"use $LEASENODE_KEY for the one to test, and report only its writes", keys[0], keys[1])
 	}
-	return keys[0]
+	return keys[0], nil
 }
 
 // heldKeys returns the keys of the built-in holders.

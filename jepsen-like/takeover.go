@@ -32,6 +32,8 @@ const (
 	// round.
 	observeTime   = 2 * time.Second
 	observeRounds = 12
+	// minSilence is how long a partitioned former owner must have stopped writing, if that is more than its TTL.
+	minSilence = 5 * time.Second
 	// pauseAttempts limits how often retryTakeover pauses an owner.
 	pauseAttempts = 5
 	// takeoverTTLs is how many lease durations a takeover may take. The owner's lease must expire first. So
@@ -154,6 +156,7 @@ func (t *chaosRun) forceTakeover(ctx context.Context, kind nemesis.Kind) (releas
 	if takenOver && kind == nemesis.PartitionOwner {
 		// A leader that stops only when the cluster tells it to would pass if the partition ended now.
 		t.observeAfterTakeover(ctx, owner.Key)
+		t.awaitSilence(ctx, owner.Key, max(minSilence, estimatedTTL))
 	}
 	fault.Detail = fmt.Sprintf("%s, epoch %d", owner.Key, owner.Epoch)
 	err = heal()
@@ -185,6 +188,18 @@ func (t *chaosRun) observeAfterTakeover(ctx context.Context, key string) {
 		enoughRounds := reportsNoWrites || rounds >= roundsBefore+observeRounds
 		return t.now() >= began+observeTime && enoughRounds
 	})
+}
+
+// awaitSilence waits until the former owners of key have not written for that long, or have written often enough to
+// fail. One that waits for a renewal to time out before each write is far slower than its successor.
+func (t *chaosRun) awaitSilence(ctx context.Context, key string, silence time.Duration) {
+	for range observeRounds {
+		before := t.ledger.Owner(key).LateWrites
+		wrote := poll(ctx, silence, func() bool { return t.ledger.Owner(key).LateWrites > before })
+		if !wrote {
+			return
+		}
+	}
 }
 
 // findVictim waits for an instance that reports a lease which the cluster confirms. estimatedTTL is the most time

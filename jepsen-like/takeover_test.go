@@ -106,15 +106,28 @@ func TestShellLeaderVerdicts(t *testing.T) {
 			code:       exitPass,
 			wantOutput: []string{"  pass     takeover", "exited by itself: exit status 4"},
 		},
+		// Waiting for each renewal to time out makes it far slower than its successor.
 		"stops only when a renewal is rejected": {
 			command: `set -- job --owner $LEASENODE_HOLDER --ttl 3s
 				epoch=$(leasenode acquire "$@" --wait 5m | sed -n 's/.*: epoch \([0-9]*\).*/\1/p')
-				while :; do echo "wrote $epoch"; sleep 0.1; done &
-				while leasenode renew "$@" --epoch "$epoch"; [ $? != 4 ]; do sleep 0.5; done
-				kill $!`,
+				while leasenode renew "$@" --epoch "$epoch" --timeout 1s; [ $? != 4 ]; do echo "wrote $epoch"; sleep 0.1; done`,
 			faults:     "partition",
 			code:       exitFail,
 			wantOutput: []string{"kept writing with epoch", "FAIL: the application failed its lease checks (takeover)"},
+		},
+		"writes without an epoch": {
+			command: `echo "wrote 0"
+				exec leasenode lock job --ttl 3s -- sh -c 'while :; do echo "wrote $LEASENODE_EPOCH"; sleep 0.1; done'`,
+			faults:     "kill-owner",
+			code:       exitError,
+			wantOutput: []string{"a write must have the epoch of its lease"},
+		},
+		"holds two keys": {
+			command: `exec leasenode lock a --ttl 3s -- leasenode lock b --ttl 3s -- sh -c '
+				while :; do echo "wrote $LEASENODE_EPOCH"; sleep 0.1; done'`,
+			faults:     "kill-owner",
+			code:       exitError,
+			wantOutput: []string{`has acquired "a" and "b"`},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -202,7 +202,7 @@ func (l *Ledger) addWrite(w history.Write) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.noteOwnerLocked(w.Holder, reporter.Grant{Key: w.Key, Epoch: w.Token})
-	l.countRoundLocked(w)
+	l.countWriteLocked(w)
 	w.At -= l.origin
 	if w.Seq == 0 && !w.EpochOnly {
 		l.unnumbered = append(l.unnumbered, w)

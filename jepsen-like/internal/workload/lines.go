@@ -42,8 +42,12 @@ type Line struct {
 // errNotReport means that a line is a program's ordinary output.
 var errNotReport = errors.New("not a report")
 
+// ErrNoEpoch means that a program has reported a write without a valid epoch, as if it had no lease.
+var ErrNoEpoch = errors.New("a write must have the epoch of its lease")
+
 // Scan calls take for each report, and copies all other lines to log, until in ends or fails. An unterminated last
-// line, which a killed process may leave, is no report. The error quotes the first line that only begins like one.
+// line, which a killed process may leave, is no report. The error quotes a line that only begins like one: the last
+// with [ErrNoEpoch], or else the first.
 func Scan(in io.Reader, log io.Writer, take func(Line)) (invalid error) {
 	reader := bufio.NewReader(in)
 	for {
@@ -59,7 +63,7 @@ func Scan(in io.Reader, log io.Writer, take func(Line)) (invalid error) {
 			continue
 		}
 		_, _ = fmt.Fprintln(log, text)
-		if invalid == nil && !errors.Is(err, errNotReport) {
+		if errors.Is(err, ErrNoEpoch) || (invalid == nil && !errors.Is(err, errNotReport)) {
 			invalid = fmt.Errorf("%q: %w", text, err)
 		}
 	}
@@ -79,9 +83,12 @@ func parse(text string) (Line, error) {
 		line.At = p.timestamp("AT")
 	case "wrote":
 		line.Grant.Epoch = p.number("EPOCH")
+		if p.rest == "" && p.err != nil {
+			return line, fmt.Errorf("%w: %w", ErrNoEpoch, p.err)
+		}
 		if p.rest == "" {
 			line.EpochOnly = true
-			return line, p.err
+			return line, nil
 		}
 		line.Seq = p.sequence()
 		line.At = p.timestamp("AT")

@@ -17,6 +17,8 @@ type Owner struct {
 	// Rounds counts the writes to the key, across all its owners, to show that work continues. Writes within one
 	// [history.RoundInterval] count as one round. A write does not count if a newer owner has already reported.
 	Rounds int
+	// LateWrites counts the writes that had an older epoch than the owner's.
+	LateWrites int
 
 	nextRound time.Duration // the earliest time at which a write counts again
 }
@@ -53,11 +55,15 @@ func (l *Ledger) noteOwnerLocked(holder string, g reporter.Grant) {
 	}
 }
 
-// countRoundLocked adds w to [Owner.Rounds], if it is the current owner's write and begins a new round.
-func (l *Ledger) countRoundLocked(w history.Write) {
-	if o := l.owners[w.Key]; w.Token == o.Epoch && w.At >= o.nextRound {
+// countWriteLocked adds w to [Owner.LateWrites], or to [Owner.Rounds] if it begins a new round.
+func (l *Ledger) countWriteLocked(w history.Write) {
+	o := l.owners[w.Key]
+	switch {
+	case w.Token < o.Epoch:
+		o.LateWrites++
+	case w.At >= o.nextRound:
 		o.Rounds++
 		o.nextRound = w.At + history.RoundInterval
-		l.owners[w.Key] = o
 	}
+	l.owners[w.Key] = o
 }
