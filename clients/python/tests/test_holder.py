@@ -104,6 +104,21 @@ class HolderTest(Case):
         with self.fails("INVALID"):
             asyncio.run(self.holder.scheduled(self.key, at_least=1)(spawn)())
 
+    def test_job_that_returns_a_coroutine_keeps_its_round(self):
+        with self.fails("INVALID"):
+            self.holder.scheduled(self.key, at_least=60)(lambda: asyncio.sleep(0))()
+        self.assertTrue(self.taken())
+
+    def test_async_work_may_return_an_awaitable_result(self):
+        class Row:
+            def __await__(self):
+                yield
+
+        async def create(_):
+            return Row()
+
+        self.assertIsInstance(asyncio.run(self.holder.run_async(self.key, create)), Row)
+
     def test_suspend_fences_at_the_next_check(self):
         with self.fails("FENCED"), self.holder.lock(self.key) as lease:
             self.proxy.intercept = lambda x: None if "renew" in x.path else x.forward()

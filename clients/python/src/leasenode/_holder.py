@@ -208,7 +208,7 @@ class Holder:
                 run = Run(lease)
                 try:
                     with run.checked(sys._getframe()):
-                        return require_finished(work(lease), lease)
+                        return require_finished(work(lease))
                 except Exception:
                     if reacquire and run.interruption():
                         continue  # the lease was fenced: regain it, and call work again
@@ -240,7 +240,7 @@ class Holder:
                 run = Run(lease)
                 try:
                     async with run.cancelling(sys._getframe()):
-                        return require_finished(await work(lease), lease)
+                        return require_finished(await work(lease), awaited=True)
                 except Exception:
                     if reacquire and run.interruption():
                         continue  # the lease was fenced: regain it, and call work again

@@ -5,7 +5,6 @@ import concurrent.futures
 import contextvars
 import functools
 import inspect
-import math
 import multiprocessing.process
 import subprocess
 import sys
@@ -30,15 +29,15 @@ def current_lease() -> Lease:
     return _lease.get()
 
 
-def require_finished(result: T, lease: Lease) -> T:
-    """Returns the result of a work function, unless the work would continue after the release."""
+def require_finished(result: T, *, awaited: bool = False) -> T:
+    """Returns the result of a work function, unless the work would continue after the release.
+
+    The result of work that was awaited may be awaitable, as the rows of some ORMs are.
+    """
     if inspect.iscoroutine(result):
         result.close()
-        # The at_least option keeps the key held for a minimum time, so that the job does not run
-        # twice. This job never started, so let the key be released at once.
-        lease._grant.keep_until = -math.inf
     require(
-        not is_unfinished(result),
+        not is_unfinished(result) and (awaited or not inspect.isawaitable(result)),
         "work",
         f"finished when it returns, but its {type(result).__name__} is not: "
         "wait for that in the work, and use run_async for a coroutine",
@@ -60,7 +59,7 @@ def is_unfinished(result: object) -> bool:
             return result.poll() is None
         case _ if greenlet and isinstance(result, greenlet.greenlet):
             return not result.dead
-    return inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result)
+    return inspect.iscoroutine(result) or inspect.isgenerator(result) or inspect.isasyncgen(result)
 
 
 class Scheduled:
@@ -82,7 +81,7 @@ class Scheduled:
             try:
                 with self._lock(*args, **kwargs) as lease:
                     context_token = _lease.set(lease)
-                    return require_finished(job(*args, **kwargs), lease)
+                    return require_finished(job(*args, **kwargs))
             except HeldError:
                 if context_token:  # the error is from the job itself, not from its lock
                     raise
@@ -95,7 +94,7 @@ class Scheduled:
             try:
                 async with self._lock(*args, **kwargs) as lease:
                     context_token = _lease.set(lease)
-                    return require_finished(await job(*args, **kwargs), lease)
+                    return require_finished(await job(*args, **kwargs), awaited=True)
             except HeldError:
                 if context_token:  # the error is from the job itself, not from its lock
                     raise
