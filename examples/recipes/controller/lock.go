@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"log"
+	"os"
 	"time"
 
 	"k8s.io/client-go/tools/leaderelection/resourcelock"
@@ -51,7 +52,10 @@ func (l *lock) Update(ctx context.Context, _ resourcelock.LeaderElectionRecord) 
 		}
 		held := lease.Context()
 		l.lease = lease
-		l.cancelExit = context.AfterFunc(held, func() { log.Fatal(context.Cause(held)) })
+		l.cancelExit = context.AfterFunc(held, func() {
+			time.AfterFunc(100*time.Millisecond, func() { os.Exit(1) }) // the log may be blocked
+			log.Fatal(context.Cause(held))
+		})
 	}
 	return l.lease.Check()
 }
