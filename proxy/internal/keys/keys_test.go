@@ -230,6 +230,11 @@ func TestFixedKeyIsInEveryRequestThatIsNotKeyless(t *testing.T) {
 	})
 }
 
+func TestFixedKeyCannotBeTakenFromEveryRequest(t *testing.T) {
+	_, err := keys.Parse(lenient("main"))
+	assert.ErrorContains(t, err, "no request would go to the leader")
+}
+
 func TestSecretCanBeLongerThanAName(t *testing.T) {
 	token := strings.Repeat("x", 2000)
 	check(t, lenient("Authorization: {secret}"), map[string]string{"/|Authorization:Bearer " + token: "Bearer%20" + token})

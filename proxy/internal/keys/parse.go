@@ -37,6 +37,11 @@ func Parse(c Config) (*Rules, error) {
 		rules.keyless = append(rules.keyless, l)
 		faults = append(faults, err)
 	}
+	if rules.fixed != "" && slices.Contains(c.Keyless, "/") {
+		faults = append(faults, &lease.InvalidError{
+			Field: "keyless", Problem: `is "/"`, Limit: "narrower with a fixed key, or no request would go to the leader",
+		})
+	}
 	return rules, errors.Join(faults...)
 }
 
