@@ -58,7 +58,7 @@ func Check(dir string, perm fs.FileMode) error {
 		advice += ", or with the directory's group and umask 007"
 	}
 	return fmt.Errorf("%s belongs to user %s, who could not use the files that this command creates: %s; "+
-		"if no service runs as that user, change the directory's owner",
+		"if no service runs as that user, first create a directory of your own for them",
 		dir, owner, advice)
 }
 

@@ -52,7 +52,8 @@ func CheckUser(location string) error {
 	if !filepath.IsAbs(location) {
 		return nil
 	}
-	return dirowner.Check(location, fileMode)
+	// On a volume that root shares through a group, only what the service has created shows its user.
+	return cmp.Or(dirowner.Check(location, fileMode), dirowner.Check(filepath.Join(location, "tenants"), fileMode))
 }
 
 func (d directory) path(name string) string { return filepath.Join(d.root, filepath.FromSlash(name)) }
