@@ -90,7 +90,9 @@ func (h historyChecker) findMissingGrants(firstUse map[reportedGrant]time.Durati
 				fmt.Sprintf("%q held epoch %d, but the stored history has no such grant", g.holder, g.epoch))
 		case owner != g.holder:
 			h.reportAt(firstUse[g],
-				fmt.Sprintf("%q held epoch %d, but the stored history has a grant to %q", g.holder, g.epoch, owner))
+				fmt.Sprintf("%q held epoch %d, but the stored history has a grant to %q; "+
+					"a workload whose reports name the key must acquire it as the owner $LEASENODE_HOLDER",
+					g.holder, g.epoch, owner))
 		}
 	}
 }
