@@ -375,5 +375,5 @@ func lockLosesCluster(t *testing.T, d *devCluster) {
 	assert.Equal(t, "SIGTERM\n", graceful.awaitExit(t, exitLost, messages...).stdout, "output of the graceful command")
 	assert.NotContains(t, graceful.stderr.String(), "killed")
 	stubborn.awaitExit(t, exitLost, append(messages, "killed sh")...)
-	unguarded.awaitExit(t, exitLost, append(messages, "because its guard failed")...)
+	unguarded.awaitExit(t, exitLost, append(messages, "because its guard was paused or had exited")...)
 }

@@ -88,7 +88,7 @@ func (g *guardProcess) takeOver() error {
 	name := g.command.Args[0]
 	if g.fenceErr != nil {
 		if started {
-			g.command.Print("killed %s and any remaining processes because its guard failed", name)
+			g.command.Print("killed %s and any remaining processes because its guard was paused or had exited", name)
 		}
 		return &StoppedError{name, g.fenceErr}
 	}
