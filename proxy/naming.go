@@ -55,7 +55,8 @@ func (p *proxy) checkNaming() error {
 		return err
 	}
 	return fmt.Errorf(`%w: the service uses %s, and this replica %s. `+
-		`Use another --service or, if this one has no data and has had no replicas for a minute, run "leasenode retire %s"`,
+		`Correct --key, or use another --service. If this one has no data, and has had no replicas for a minute, `+
+		`you can run "leasenode retire %s"`,
 		errOtherNaming, recorded, own, namingKey(p.Service))
 }
 
