@@ -198,7 +198,8 @@ func (c *Config) validate(rules *keys.Rules) error {
 	require(isAddress(c.Listen), "listen", c.Listen, "host:port or :port")
 	require(isAddress(c.Advertise) || c.Advertise == "", "advertise", c.Advertise, "host:port")
 	require(isAddress(c.Upstream) || choosesUpstream, "upstream", c.Upstream, "host:port, or omitted with -- COMMAND")
-	require(c.MetricsAddr == "" || strings.Contains(c.MetricsAddr, ":"), "metrics-addr", c.MetricsAddr, "host:port or :port")
+	validMetricsAddr := c.MetricsAddr == "" || strings.Contains(c.MetricsAddr, ":")
+	require(validMetricsAddr, "metrics-addr", c.MetricsAddr, "host:port or :port")
 	require(c.Upstream != c.Listen, "upstream", c.Upstream, "different from --listen")
 
 	serviceIsSegment := c.Service != "" && c.Service == url.PathEscape(c.Service)

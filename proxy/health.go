@@ -173,10 +173,10 @@ func (p *proxy) logHealth(v health.Verdict, cause error) {
 	}
 	if v.State == health.Unhealthy || v.State == health.Degraded {
 		level = slog.LevelWarn
-		fields = append(fields, "tenants", fateOfTenants(v))
 		if cause != nil {
 			fields = append(fields, "error", strings.ReplaceAll(cause.Error(), "\n", "; "))
 		}
+		fields = append(fields, "tenants", fateOfTenants(v))
 	}
 	p.Log.Log(context.Background(), level, "health has changed", fields...)
 }
