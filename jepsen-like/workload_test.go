@@ -43,7 +43,7 @@ func TestWorkloadWithoutReportsFailsBeforeFaults(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ command, recovery, wantOutput string }{
 		{"echo hello; sleep 120", "1s", "printed no report within 1s"},
-		{"echo wrote $UNSET", "10m", `h1 printed an invalid report: "wrote": EPOCH is ""`},
+		{"echo wrote $UNSET", "10m", `h1 printed an invalid report: "wrote": a write must have the epoch of its lease`},
 		{"/no/such/program", "10m", "h1 exited by itself: exit status 127"},
 	} {
 		r := chaosWith(t, t.Context(), "--workload-command", c.command, "--recovery", c.recovery, "--nodes", "1")
