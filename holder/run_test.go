@@ -436,7 +436,8 @@ func TestRunReportsFenceOnce(t *testing.T) {
 			return fmt.Errorf("working: %w", context.Cause(ctx))
 		})
 		want := `run: working: fenced from "` + testKey + `" at epoch 1 (lease_expired_locally, unreachable): ` +
-			`stop, and wait for a renewal, or acquire it again`
+			`stop, and wait for a renewal, or acquire it again; ` +
+			`check the cluster, the network, and whether this process is short of CPU`
 		assert.Equal(t, want, err.Error(), "result")
 		wantCode(t, "result", err, lease.CodeFenced)
 	})

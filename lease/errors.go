@@ -192,6 +192,9 @@ func (e *FencedError) Error() string {
 			e.Key, e.Epoch, e.Reason, e.Cause)
 	case ReasonExpiredLocally:
 		next = "wait for a renewal, or acquire it again"
+		if e.Cause == CauseUnreachable {
+			next += "; check the cluster, the network, and whether this process is short of CPU"
+		}
 	}
 	return fmt.Sprintf("fenced from %q at epoch %d (%s): stop, and %s", e.Key, e.Epoch, e.Detail(), next)
 }
