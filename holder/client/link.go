@@ -4,6 +4,7 @@ import (
 	"context"
 	"math/rand/v2"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -40,8 +41,10 @@ type link struct {
 	probing             bool      // a health check is in progress
 	failing             bool      // an attempt has failed or was overdue, and none has reached the leader since
 	// avoided means that the node has not responded to an attempt, and no hint should lead back to it for now. A proxy
-	// in front of a dead node is not silent. A response or the next pass of standingLoop clears it.
-	avoided bool
+	// in front of a dead node is not silent. A response clears it, and so does the next pass of standingLoop that finds
+	// no overduePolls.
+	avoided      bool
+	overduePolls atomic.Int32 // that are still open
 	// silentAt is how many bytes had arrived when a response was last overdue, or -1.
 	silentAt int64
 	dropped  bool // see [conns.dropSilentLocked]

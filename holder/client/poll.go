@@ -101,6 +101,7 @@ func (w *wait) startOverdueTimer(ctx context.Context, p poll) (stop func() (fire
 	toleratedLatency := w.client.conns.pollHedges.delay(ctx, slowHedgeDelay) // based on recent responses
 	timer := time.AfterFunc(p.length+toleratedLatency, func() {
 		defer close(delivered)
+		p.conn.link.overduePolls.Add(1)
 		w.client.conns.noteOverdue(p.conn.link)
 		w.recordAndDeliver(ctx, pollEvent{poll: p, kind: pollOverdue, grpcErr: errOverdue})
 	})
@@ -108,6 +109,7 @@ func (w *wait) startOverdueTimer(ctx context.Context, p poll) (stop func() (fire
 		fired := !timer.Stop()
 		if fired {
 			<-delivered
+			p.conn.link.overduePolls.Add(-1)
 		}
 		return fired
 	}

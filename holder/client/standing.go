@@ -62,7 +62,7 @@ func (c *conns) planPass() (missing []slot) {
 			if err != nil {
 				break
 			}
-			l.avoided = false
+			l.avoided = l.avoided && l.overduePolls.Load() > 0
 			if l.failing && !c.current[addr][0].failing && c.mayBeBalancerLocked(addr) {
 				c.retireLocked(l) // it leads to a worse node than the first link does
 			}
