@@ -26,6 +26,7 @@ func (m *member) saturation(t *testing.T) float64 {
 }
 
 // renewals is a load of one batch every 100 ms, which renews the lease of the owner "o" on the key "r".
+// A size above the limit of a batch is sent as several.
 type renewals struct{ size int }
 
 func never() bool { return false }
@@ -34,13 +35,15 @@ func never() bool { return false }
 func (r renewals) sendUntil(l *member, done func() bool) {
 	_, _ = l.do(acquire("r", "o", time.Hour)) // fails if the key is already held
 	renewal := protocol.Mutation{Op: lease.OpRenew, Key: "r", Owner: "o", Epoch: 1, TTL: time.Second}
-	batch := slices.Repeat([]protocol.Mutation{renewal}, r.size)
+	batch := slices.Repeat([]protocol.Mutation{renewal}, min(r.size, lease.MaxBatchRenew))
 	var all sync.WaitGroup
 	defer all.Wait()
 	ctx, cancel := context.WithTimeout(context.Background(), 8*time.Second)
 	defer cancel()
 	for ; ctx.Err() == nil && !done(); time.Sleep(100 * time.Millisecond) {
-		all.Go(func() { _, _ = l.Propose(ctx, batch) })
+		for range r.size / len(batch) {
+			all.Go(func() { _, _ = l.Propose(ctx, batch) })
+		}
 	}
 }
 
@@ -128,7 +131,7 @@ func TestSlownessSaturatesOnlyUnderLoad(t *testing.T) {
 		"disks":            {slow: disks, size: 20},
 		"links":            {slow: func(c *cluster) { c.setRoundTrip(600*time.Millisecond, c.members...) }, size: 20},
 		"stall":            {slow: stall, size: 20},
-		"disks under load": {slow: disks, size: 1000, saturates: true},
+		"disks under load": {slow: disks, size: 2000, saturates: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
