@@ -43,6 +43,35 @@ func TestFixedKeyFailsOverWithoutARequest(t *testing.T) {
 	})
 }
 
+// With slow requests in progress at all times, there is no gap in which to move. A WebSocket or a subscription has to
+// be cut, but must not take those requests with it.
+func TestFixedKeyMovesWithoutFailingOverlappingRequests(t *testing.T) {
+	for name, open := range map[string]func(*replica){
+		"alone":        func(*replica) {},
+		"WebSocket":    func(r *replica) { r.openSocket("/socket") },
+		"subscription": func(r *replica) { r.begin("/answer?1h") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			inEveryMode(t, func(s *service) {
+				replicas := s.startElection()
+				leader, standby := replicas[0], replicas[1]
+				open(leader)
+
+				var clients sync.WaitGroup
+				defer clients.Wait()
+				running, stop := context.WithCancel(s.Context())
+				defer stop()
+				clients.Go(func() {
+					for sleep(running, 310*time.Millisecond) {
+						clients.Go(func() { assert.Contains(s, standby.get("/wait?3s"), "200 r") })
+					}
+				})
+				require.Less(s, timed(func() { require.NoError(s, leader.stop()) }), maxShutdownTime)
+			})
+		})
+	}
+}
+
 // The application's own check, in [service.use], fails the test if two replicas serve at once.
 func TestFixedKeySurvivesARollingDeployment(t *testing.T) {
 	inEveryMode(t, func(s *service) {

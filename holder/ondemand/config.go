@@ -88,7 +88,8 @@ type Config[T any] struct {
 	// NoBalance, zero means no limit, because the next caller could start the key on another replica.
 	IdleTimeout time.Duration
 	// DrainTimeout is how long a key that moves to another replica waits for its callers, before it cancels their
-	// [Route.Context]. The key admits new callers meanwhile. Zero means [DefaultDrainTimeout].
+	// [Route.Context]. The key admits new callers meanwhile, except in the last 5 s at most. Zero means
+	// [DefaultDrainTimeout].
 	DrainTimeout time.Duration
 	// MaxKeys limits the keys that the replica holds, including those that are starting or stopping.
 	// At the limit, a new key displaces the key that has been idle longest. Zero means 10,000 plus

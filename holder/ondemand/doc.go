@@ -42,7 +42,9 @@
 //     DrainTimeout has not passed, the move returns to step 1.
 //  3. The key stops. The remaining callers are cut.
 //
-// If a key's long callers always overlap, step 1 times out, and those in progress are cut.
+// If a key's long callers always overlap, step 1 finds no such moment. So new callers also wait during the last seconds
+// of DrainTimeout: twice the duration of the slowest long caller that has ended during the move, up to 5 s. Callers of
+// over 5 s do not count, and may be cut.
 //
 // A move does not wait for a stream.
 //

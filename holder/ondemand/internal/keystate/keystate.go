@@ -25,7 +25,7 @@ const (
 	Starting  State = iota // its lease is being acquired, or its start hook runs
 	Serving                // it admits callers
 	Draining               // it has to move, and serves until it can
-	Holding                // it admits no callers, while its short requests finish
+	Holding                // it admits no callers, while its requests finish
 	Fenced                 // its lease is not held, but may resume
 	Stopping               // its callers are cut, its stop hook runs, and then its lease is released
 	Abandoned              // like Stopping, but its lease is not released

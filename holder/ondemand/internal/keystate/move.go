@@ -13,11 +13,17 @@ import (
 //	2.9 s  Request B begins.
 //	3.0 s  A ends. Only the short request B remains, so the hold begins.
 //	3.2 s  B ends, and the key stops.
+//
+// Long requests that always overlap leave no such moment. So shortly before its deadline, a move stops admitting the
+// requests that it would have to cut. This is its "last hold".
 
 const (
-	// ShortRequest is the age at which a request becomes long, and so the limit on a hold. A move should delay a
-	// request by at most a second: half for the hold, and half for passing the lease to the next owner.
+	// ShortRequest is the age at which a request becomes long, and so the limit on an ordinary hold. A move should
+	// delay a request by at most a second: half for the hold, and half for passing the lease to the next owner.
 	ShortRequest = 500 * time.Millisecond
+	// maxLastHold limits how long before its deadline a move holds requests back. Many clients time out after 10 s,
+	// so a longer hold could fail more requests than it saves.
+	maxLastHold = 5 * time.Second
 	// Never is a time in the infinite future.
 	Never = time.Duration(math.MaxInt64)
 )
@@ -28,6 +34,25 @@ type moving struct {
 	// cooldownEnds is the earliest time for a second hold, after the first has returned to Draining. Requests that were
 	// held back retry only at intervals, so without this pause they could miss the gap, and wait through both holds.
 	cooldownEnds time.Duration
+	// lastHold is how long before the deadline the last hold begins. Zero means that there is none.
+	lastHold time.Duration
+}
+
+// allowFor makes room in the last hold for a request like one that has just ended, and for one twice as slow. It
+// ignores those that need no such hold, or that none could save.
+func (m *moving) allowFor(took time.Duration) {
+	if ShortRequest <= took && took <= maxLastHold {
+		m.lastHold = max(m.lastHold, min(2*took, maxLastHold))
+	}
+}
+
+func (m *moving) lastHoldBegins() time.Duration { return m.Deadline - m.lastHold }
+
+// lastHoldEnds is after the deadline, because with [Move.Keep], the move that cuts only arrives then.
+func (m *moving) lastHoldEnds() time.Duration { return m.Deadline + ShortRequest }
+
+func (m *moving) inLastHold(now time.Duration) bool {
+	return m.lastHold > 0 && m.lastHoldBegins() <= now && now < m.lastHoldEnds()
 }
 
 // Moving reports whether the key has to move, and has not begun to stop.
@@ -70,10 +95,10 @@ func (k *Key) Stay() {
 
 // Advance takes the steps that are due. Call it after each change to k, and again at the time next.
 func (k *Key) Advance(now time.Duration) (next time.Duration) {
-	if k.state == Draining && !k.WouldWait(k.move.Move, now) && k.mayHold(now) {
+	if k.state == Draining && k.shouldHold(now) {
 		k.state = Holding
 	}
-	if k.state == Holding && k.isHoldOver(now) {
+	if k.state == Holding && !k.hasShortRequest(now) {
 		k.endHold(now)
 	}
 	if k.state == Fenced && k.move != nil && !k.WouldWait(k.move.Move, now) {
@@ -84,44 +109,57 @@ func (k *Key) Advance(now time.Duration) (next time.Duration) {
 
 // nextStepAt returns when the state can next change if no use begins or ends.
 func (k *Key) nextStepAt(now time.Duration) time.Duration {
-	switch {
-	case k.state == Holding:
-		return k.holdEndsAt(now)
-	case k.state == Draining && now < k.move.cooldownEnds:
-		return k.move.cooldownEnds
-	case k.state == Draining && now < k.move.Deadline:
-		return k.move.Deadline
+	switch k.state {
+	case Holding:
+		return firstAfter(now, k.shortRequestsEnd(now), k.move.Deadline, k.move.lastHoldEnds())
+	case Draining:
+		return firstAfter(now, k.move.cooldownEnds, k.move.lastHoldBegins(), k.move.Deadline)
 	default:
 		return Never
 	}
 }
 
-// mayHold reports whether the cooldown allows a hold to begin.
-func (k *Key) mayHold(now time.Duration) bool {
-	if now < k.move.cooldownEnds {
-		return k.isHoldOver(now) // a hold that ends immediately delays nobody
+func firstAfter(now time.Duration, times ...time.Duration) time.Duration {
+	first := Never
+	for _, t := range times {
+		if t > now {
+			first = min(first, t)
+		}
 	}
-	return true
+	return first
 }
 
-func (k *Key) isHoldOver(now time.Duration) bool { return now >= k.holdEndsAt(now) }
+// shouldHold reports whether a hold begins.
+func (k *Key) shouldHold(now time.Duration) bool {
+	switch {
+	case k.move.inLastHold(now):
+		return true
+	case k.WouldWait(k.move.Move, now):
+		return false
+	default: // a hold that ends immediately delays nobody, and so needs no cooldown
+		return now >= k.move.cooldownEnds || !k.hasShortRequest(now)
+	}
+}
 
-// holdEndsAt returns when a hold stops waiting for the requests in progress.
-func (k *Key) holdEndsAt(now time.Duration) time.Duration {
+func (k *Key) hasShortRequest(now time.Duration) bool { return now < k.shortRequestsEnd(now) }
+
+// shortRequestsEnd returns when all requests in progress are long.
+func (k *Key) shortRequestsEnd(now time.Duration) time.Duration {
 	youngest := k.requests.Back()
 	if youngest == nil {
 		return now
 	}
-	return useOf(youngest).becomesLongAt() // no short request is left then
+	return useOf(youngest).becomesLongAt()
 }
 
-// endHold stops the key, or lets it serve again if the move has to wait after all.
+// endHold stops the key, unless the move has to wait after all. The key then serves again, except in the last hold.
 func (k *Key) endHold(now time.Duration) {
-	if k.WouldWait(k.move.Move, now) {
+	switch {
+	case !k.WouldWait(k.move.Move, now):
+		k.state = Stopping
+	case !k.move.inLastHold(now):
 		k.state = Draining
 		k.move.cooldownEnds = now + ShortRequest
-	} else {
-		k.state = Stopping
 	}
 }
 
@@ -151,10 +189,11 @@ func (k *Key) blockerOf(m Move, now time.Duration) blocker {
 func (k *Key) WouldWait(m Move, now time.Duration) bool { return k.blockerOf(m, now) != notBlocked }
 
 // Settled reports whether a move has no request left to wait for. Either the key is not running, or it is still
-// serving only because [Move.Keep] postpones the cut.
+// running only because [Move.Keep] postpones the cut.
 func (k *Key) Settled(now time.Duration) bool {
 	if !k.Moving() {
 		return !k.state.Running()
 	}
-	return k.state != Holding && k.blockerOf(k.move.Move, now) == blockedByKeep
+	awaitsShortRequests := k.state == Holding && k.hasShortRequest(now)
+	return !awaitsShortRequests && k.blockerOf(k.move.Move, now) == blockedByKeep
 }

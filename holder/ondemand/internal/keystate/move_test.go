@@ -72,8 +72,8 @@ func move(t *testing.T, clients []*client) (now, longestHold time.Duration) {
 	return now, longestHold
 }
 
-// Whatever the traffic, a hold lasts at most 500 ms. A request may be cut only if it is long, only if several clients
-// send long ones, which then overlap, and only after the deadline.
+// A request may be cut only if it takes over 5 s, only if several clients send long ones, which then overlap, and only
+// after the deadline. A hold lasts over 500 ms only to save such requests of up to 5 s.
 func TestMoveFollowsItsRulesUnderRandomTraffic(t *testing.T) {
 	cuts := 0
 	for seed := range uint64(2000) {
@@ -81,31 +81,55 @@ func TestMoveFollowsItsRulesUnderRandomTraffic(t *testing.T) {
 		upTo := func(d time.Duration) time.Duration {
 			return step + time.Duration(random.Int64N(int64(d))).Truncate(step)
 		}
-		// The first clients send requests of 3 to 14 s, each of which fits in the move's 15 s. The rest send short
+		// The first clients send requests of 1 to 14 s, each of which fits in the move's 15 s. The rest send short
 		// ones.
 		longClients := random.IntN(4)
 		var clients []*client
+		var lastHold time.Duration // an ordinary hold can run into it
 		for range longClients {
-			clients = append(clients, &client{duration: 3*time.Second + upTo(11*time.Second), next: upTo(moveAt)})
+			c := &client{duration: time.Second + upTo(13*time.Second), next: upTo(moveAt)}
+			clients = append(clients, c)
+			if longClients > 1 && c.duration <= 5*time.Second {
+				lastHold = max(lastHold, min(2*c.duration, 5*time.Second))
+			}
 		}
 		for range 1 + random.IntN(5) {
 			clients = append(clients, &client{duration: upTo(400 * time.Millisecond), pause: upTo(100 * time.Millisecond)})
 		}
 		stopped, longestHold := move(t, clients)
-		require.LessOrEqual(t, longestHold, 500*time.Millisecond, "seed %d", seed)
+		require.LessOrEqual(t, longestHold, 500*time.Millisecond+lastHold, "seed %d", seed)
 		if longClients == 0 {
 			require.Less(t, stopped-moveAt, time.Second, "seed %d: the move waited for a stream", seed)
 		}
-		for i, c := range clients {
+		for _, c := range clients {
 			if c.use != nil { // the request was cut
 				cuts++
-				require.Less(t, i, longClients, "seed %d: a short request was cut", seed)
+				require.Greater(t, c.duration, 5*time.Second, "seed %d: a hold would have saved the request", seed)
 				require.Greater(t, longClients, 1, "seed %d: a request was cut without an overlap", seed)
 				require.GreaterOrEqual(t, stopped, deadline, "seed %d", seed)
 			}
 		}
 	}
 	require.Positive(t, cuts)
+}
+
+// The key has a stream that must not be cut yet, and requests of a second.
+func TestLastHoldEndsIfNoCutFollows(t *testing.T) {
+	var k keystate.Key
+	k.Serve()
+	k.Stream(k.Begin(0))
+	k.Move(keystate.Move{Deadline: deadline, Keep: func() bool { return false }})
+	k.End(k.Begin(0), time.Second)
+
+	begins := k.Advance(time.Second)
+	require.Equal(t, deadline-2*time.Second, begins)
+	require.Equal(t, deadline, k.Advance(begins))
+	require.True(t, k.Settled(begins), "the cut need not wait for the deadline")
+	ends := k.Advance(deadline)
+	require.Equal(t, keystate.Holding, k.State(), "a request that begins now would be cut")
+	require.Less(t, ends, deadline+time.Second)
+	k.Advance(ends)
+	require.Equal(t, keystate.Draining, k.State())
 }
 
 // A replica that has to give up keys picks those with the lowest Cost. This test takes one key through all the costs.

@@ -50,6 +50,9 @@ func (k *Key) End(u *Use, now time.Duration) {
 		return
 	}
 	k.requests.Remove(u.request)
+	if k.move != nil {
+		k.move.allowFor(now - u.began)
+	}
 	if now >= u.becomesLongAt() && k.hasLongRequest(now) {
 		// Another long request is still running, so this key's long requests overlap. That makes it costly to move.
 		k.overlapsUntil = now + overlapMemory
