@@ -78,15 +78,15 @@ func (rules *Rules) add(text string) error {
 	return nil
 }
 
-// isFixedKey allows so few characters that a mistyped pattern, such as "X-Tenant" or "key.example.com", is not one.
+// isFixedKey allows so few characters that a mistyped pattern, such as "x-tenant" or "key.example.com", is not one.
 func isFixedKey(text string) bool {
-	return text != "" && len(text) <= maxBytes && strings.Trim(text, "abcdefghijklmnopqrstuvwxyz0123456789-") == ""
+	return text != "" && len(text) <= maxBytes && strings.Trim(text, "abcdefghijklmnopqrstuvwxyz0123456789") == ""
 }
 
 func invalidPattern(text string) error {
 	return invalidKey(text, "'/PREFIX/{key}/', 'HEADER: {key}', '?PARAMETER={key}' or '{key}.DOMAIN'; "+
 		"or have {secret} instead, as in 'Authorization: {secret}' and 'Cookie: NAME={secret}'; "+
-		"or be a fixed key of up to 200 lowercase letters, digits and hyphens")
+		"or be a fixed key of up to 200 lowercase letters and digits")
 }
 
 func invalidKey(text, limit string) error {
