@@ -164,7 +164,9 @@ func (s *snapshotStore) logCorrupt(found *Snapshot) {
 	s.corrupt[found.ID] = true
 	s.mu.Unlock()
 	if !known {
-		s.logger.Warn("skipping a corrupt snapshot", "snapshot", found.ID, "error", found.Corruption)
+		// An older snapshot and the log may still have all the data. If not, a [GapError] gives the advice.
+		problem := strings.TrimSuffix(found.Corruption.Error(), ": "+RecoveryAdvice)
+		s.logger.Warn("skipping a corrupt snapshot", "snapshot", found.ID, "error", problem)
 	}
 }
 

@@ -8,11 +8,13 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
+	"github.com/leasenode/leasenode/internal/test/logtest"
 )
 
 // The stores retain the two newest intact snapshots.
@@ -162,8 +164,13 @@ func TestSnapshotRetentionIgnoresCorruptSnapshots(t *testing.T) {
 	require.NoError(t, err)
 	closeStores(t, s)
 	require.NoError(t, os.Truncate(filepath.Join(dir, "snapshots", id, "state.bin"), 99))
-	s = open(t, config(t, dir))
+	var logged logtest.Buffer
+	cfg := config(t, dir)
+	cfg.Logger = hclog.New(&hclog.LoggerOptions{Output: &logged})
+	s = open(t, cfg)
 	wantUsable(t, s, 10)
+	assert.Contains(t, logged.String(), "state.bin is corrupt")
+	assert.NotContains(t, logged.String(), storage.RecoveryAdvice, "no data was lost")
 	_, err = takeSnapshot(s, 30, 1, 100)
 	require.NoError(t, err)
 	wantUsable(t, s, 30, 10)
