@@ -80,8 +80,12 @@ type GapError struct {
 }
 
 func (e *GapError) Error() string {
-	return fmt.Sprintf("%s: log entries %d to %d are missing from the log and from all usable snapshots (the newest ends at %d): %s",
-		e.Dir, e.From, e.To, e.Snapshot, RecoveryAdvice)
+	snapshots := "there are none"
+	if e.Snapshot > 0 {
+		snapshots = fmt.Sprintf("the newest ends at %d", e.Snapshot)
+	}
+	return fmt.Sprintf("%s: log entries %d to %d are missing from the log and from all usable snapshots (%s): %s",
+		e.Dir, e.From, e.To, snapshots, RecoveryAdvice)
 }
 
 // HangError means that a disk operation hung and the node must exit.

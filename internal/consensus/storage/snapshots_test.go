@@ -286,3 +286,8 @@ func TestOpenReportsLostSnapshotAsGap(t *testing.T) {
 		}
 	}
 }
+
+func TestGapErrorNamesOnlyAnExistingSnapshot(t *testing.T) {
+	assert.ErrorContains(t, &storage.GapError{From: 1, To: 20}, "(there are none)")
+	assert.ErrorContains(t, &storage.GapError{From: 11, To: 20, Snapshot: 10}, "(the newest ends at 10)")
+}
