@@ -87,7 +87,7 @@ func TestUninitializedContainerIsLive(t *testing.T) {
 	needEngine(t)
 	c := startNode(t, "--tmpfs", dataDir+":uid=65532", "--memory", "200m", "--env", "LEASENODE_CLUSTER=n1=n1:7101,n2=n2:7101,n3=n3:7101")
 	c.awaitLog(t, "limit_mib=200 gomemlimit_mib=180 calls_mib=100")
-	c.awaitLog(t, `the cluster is not initialized: waiting_for="n2, n3"`)
+	c.awaitLog(t, `this node is not initialized: waiting_for="n2, n3"`)
 	c.eventually(t, "it is healthy", func() bool { return c.inspect(t, "Health.Status") == "healthy" })
 	docker(t, "stop", c.id)
 	if code := c.inspect(t, "ExitCode"); code != "0" {
@@ -107,7 +107,7 @@ func TestDNSDelaysAndAddressChanges(t *testing.T) {
 			"--env", "LEASENODE_CLUSTER=n1=n1:7101,n2=n2:7101,n3=n3:7101")
 	}
 	n1 := start("n1")
-	n1.awaitLog(t, "the cluster is not initialized")
+	n1.awaitLog(t, "this node is not initialized")
 	n2 := start("n2")
 	n3 := start("n3")
 	n1.initCluster(t)

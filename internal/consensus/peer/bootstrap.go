@@ -108,7 +108,7 @@ func Bootstrap(ctx context.Context, port *Port, cfg BootstrapConfig) (Membership
 
 		b.dialAll(ctx, port) // a response may set the result
 		if waiting := b.waitingFor(); waiting != logged {
-			b.logger.Info("the cluster is not initialized", "waiting_for", waiting)
+			b.logger.Info("this node is not initialized", "waiting_for", waiting)
 			logged = waiting
 		}
 

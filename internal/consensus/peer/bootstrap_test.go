@@ -174,7 +174,7 @@ func TestBootstrapRejectsRestartWithOtherSettings(t *testing.T) {
 	ps := newPeers(t, "n1", "n2", "n3")
 	n1 := ps.startInitialMember("n1", memdir.New(t), fsm.DefaultSettings())
 	n2 := ps.startInitialMember("n2", memdir.New(t), fsm.DefaultSettings())
-	n1.awaitLog(t, "waiting_for=n3") // and no longer for n2
+	n1.awaitLog(t, "this node is not initialized: waiting_for=n3") // and no longer for n2
 	if err := n2.stop(); !errors.Is(err, context.Canceled) {
 		t.Fatal(err)
 	}

@@ -119,7 +119,7 @@ func TestBootstrapAcceptsNodeWipedAfterHandshake(t *testing.T) {
 		})
 	}
 	awaitMissingPeers("n3")
-	c.awaitLog(observer, "the cluster is not initialized")
+	c.awaitLog(observer, "this node is not initialized")
 	// If an attempt times out, the outcome is correctly reported as unknown, so retry.
 	c.Eventually("an acquire fails with ErrUnavailable", func(ctx context.Context) bool {
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
