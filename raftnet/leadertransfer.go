@@ -191,7 +191,7 @@ func (t *leaderTransfer) resign() {
 		return
 	}
 	if err := t.transferTo(t.ctx, t.bestFollower()); err != nil {
-		t.cfg.Logger.Warn("leadership transfer failed; the remaining nodes will hold an election", "error", err)
+		t.cfg.Logger.Warn("leadership transfer failed; the remaining nodes need a quorum to elect a leader", "error", err)
 	}
 }
 
