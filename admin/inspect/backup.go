@@ -82,6 +82,9 @@ func (n *dataDir) unusable() error {
 	problem := "the first log entries are missing and there is no snapshot"
 	if len(n.problems) > 0 {
 		problem = n.problems[0].Message
+		if n.problems[0].Kind == Unsupported { // the binary is at fault, not the directory
+			return fmt.Errorf("cannot back up %s: %s", n.report.Dir, problem)
+		}
 	}
 	return fmt.Errorf("cannot back up %s: %s; use another node's directory (leasenode check compares them)",
 		n.report.Dir, problem)

@@ -207,3 +207,11 @@ func (s clusterFixture) checkInUse(t *testing.T) {
 	}
 	assert.NoError(t, errors.Join(lock.Close(), first.Close()))
 }
+
+func TestBackupSuggestsAnotherDirectoryOnlyForCorruption(t *testing.T) {
+	const advice = "use another node's directory"
+	corrupt := dataDir{problems: []Problem{{Kind: Corrupt}}}
+	assert.ErrorContains(t, corrupt.unusable(), advice)
+	newer := dataDir{problems: []Problem{{Kind: Unsupported}}}
+	assert.NotContains(t, newer.unusable().Error(), advice)
+}
