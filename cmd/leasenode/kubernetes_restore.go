@@ -118,7 +118,7 @@ func (s *releaseSetup) restore(ctx context.Context, c clusterClient) error {
 	}
 	result, err := s.runRestore(ctx, c, restore)
 	if _, rejected := errors.AsType[*lease.RestoreError](err); rejected {
-		return permanentf("%w; a restore needs empty volumes", err)
+		return permanentf(`%w; with Helm, do not run "leasenode init": this Job restores, but needs empty volumes`, err)
 	}
 	if err == nil {
 		result.print(s.stdout)

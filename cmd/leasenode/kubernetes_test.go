@@ -264,3 +264,19 @@ func TestKubernetesJoinWaitsForSetup(t *testing.T) {
 		t.Errorf("joinCluster = %v, want a reference to the setup Job", err)
 	}
 }
+
+// usedCluster rejects every restore.
+type usedCluster struct{ fakeCluster }
+
+func (usedCluster) Restore(context.Context, []byte) (lease.RestoreProgress, error) {
+	return lease.RestoreProgress{}, &lease.RestoreError{Problem: "restore into a new cluster (leasenode init --restore)"}
+}
+
+// The cluster suggests "leasenode init", which would bypass the record.
+func TestKubernetesRejectedRestoreAdvisesAgainstInit(t *testing.T) {
+	s := new(fakeRelease).setup(t)
+	s.lostCluster = "old"
+	err := s.restore(t.Context(), usedCluster{})
+	assert.ErrorContains(t, err, `do not run "leasenode init"`)
+	assert.Equal(t, exitUsage, exitCode(err))
+}
