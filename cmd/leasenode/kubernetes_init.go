@@ -97,18 +97,18 @@ func (s *releaseSetup) checkRecord(ctx context.Context, origin, id string) (map[
 //
 // The option may be left over in the chart's values from an earlier restore. The new cluster would then repeat the
 // epochs of the cluster from that restore. So the record also has an entry "jump.N" for each cluster with a jump, and
-// recordJump fails unless N exceeds the jumps of all other clusters.
+// recordJump fails unless N exceeds the jumps of all other clusters. Without the option, N is 0.
 func (s *releaseSetup) recordJump(ctx context.Context, clusters map[string]string, id string) error {
-	if s.options.Jump == 0 {
-		return nil
-	}
 	for entry, cluster := range clusters {
 		jump, isJumpEntry := parseJumpEntry(entry)
 		if isJumpEntry && cluster != id && jump >= s.options.Jump {
-			return permanentf("cluster %s was restored with --jump %d, and this one could repeat its epochs: "+
-				"raise it in backup.restoreArgs above every epoch granted since",
+			return permanentf("a restore of cluster %s had --jump %d, and this one could repeat its epochs: "+
+				"set a higher --jump in backup.restoreArgs, which covers every epoch granted since",
 				cluster, jump)
 		}
+	}
+	if s.options.Jump == 0 {
+		return nil
 	}
 	return s.release.Record(ctx, kube.Cluster{Origin: jumpEntry(s.options.Jump), ID: id})
 }

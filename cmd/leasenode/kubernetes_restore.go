@@ -30,19 +30,22 @@ func (s *releaseSetup) ensureRestored(ctx context.Context, c clusterClient, stat
 	}
 
 	origin := s.origin()
-	switch chooseRestoreAction(status, origin, clusters[origin]) {
+	action := chooseRestoreAction(status, origin, clusters[origin])
+	switch action {
+	case restoreNothing:
+		return nil
 	case restoreStuck:
 		return permanentf("the restore of cluster %s is incomplete: set its backup values again", status.ClusterID)
-	case restoreRecorded:
-		return s.restore(ctx, c)
-	case restoreUnrecorded:
-		if err := s.restore(ctx, c); err != nil {
-			return err
-		}
-		return s.release.Record(ctx, kube.Cluster{Origin: origin, ID: status.ClusterID})
-	default: // restoreNothing
-		return nil
 	}
+
+	// The values may have changed since the cluster was created.
+	if err := s.recordJump(ctx, clusters, status.ClusterID); err != nil {
+		return err
+	}
+	if err := s.restore(ctx, c); err != nil || action == restoreRecorded {
+		return err
+	}
+	return s.release.Record(ctx, kube.Cluster{Origin: origin, ID: status.ClusterID})
 }
 
 // restoreAction is what the Job has to do about a restore.

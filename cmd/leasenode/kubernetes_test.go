@@ -201,6 +201,16 @@ func TestKubernetesSetupChanges(t *testing.T) {
 		// The lost cluster had a jump of 7, so its replacement needs a higher one.
 		"reused jump": {lost: "second", jump: 7, record: record{"jump.7": "second"}, permanent: true},
 		"lower jump":  {lost: "second", jump: 6, record: record{"jump.7": "second"}, permanent: true},
+		"no jump":     {lost: "second", record: record{"jump.7": "second"}, permanent: true},
+		// The values can change after the cluster was created.
+		"jump dropped in a restore": {status: restoring, lost: "second", record: record{"jump.7": "second"}, permanent: true},
+		"jump added in a restore": {
+			status: restoring,
+			lost:   "old",
+			jump:   7,
+			record: record{"restore-empty.old": "new"},
+			want:   "record map[jump.7:new], restore",
+		},
 		// The restore is done, so the Job does not need its file, and changes nothing.
 		"sync after restore": {status: running, file: "gone", record: record{"restore.gone": "new"}},
 		// This origin has already created the cluster "second".
