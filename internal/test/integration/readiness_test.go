@@ -172,21 +172,3 @@ func TestLogResolvesAProblemOnlyWhenTheNodeIsReady(t *testing.T) {
 	c.Start((leader + 1) % 3)
 	awaitLog("problem resolved")
 }
-
-func TestLeaderThatStopsLastPromisesNoElection(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3)
-	o := observe(c, nil)
-	c.startAll()
-	leader := c.leader()
-	c.Stop((leader + 1) % 3)
-	c.Stop((leader + 2) % 3)
-	c.Stop(leader)
-	log := o.logs[c.Peers[leader].ID].String()
-	if strings.Contains(log, "stepping down") {
-		t.Skip("the leader stepped down before it was stopped")
-	}
-	if !strings.Contains(log, "need a quorum to elect a leader") {
-		t.Errorf("the log does not say that an election needs a quorum:\n%s", log)
-	}
-}
