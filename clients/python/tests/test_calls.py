@@ -9,6 +9,7 @@ from unittest import mock
 import leasenode
 from leasenode._connections import REPLACE_INTERVAL, Connections
 from leasenode._identity import CLUSTER_ID, Identity
+from leasenode._transport import proxy_error
 from support import TTL, URL, Case, Exchange, Reply, eventually, rejection
 
 
@@ -92,6 +93,11 @@ class CallTest(Case):
                 mock.patch("leasenode._retry.Hedges.delay", TTL),  # no concurrent attempts
             ):
                 self.holder.acquire(key)
+
+    def test_status_400_suggests_tls_only_to_a_plaintext_client(self):
+        self.assertIn("may require TLS", str(proxy_error("http://n1", 400)))
+        self.assertNotIn("TLS", str(proxy_error("https://n1", 400)))
+        self.assertNotIn("TLS", str(proxy_error("http://n1", 404)))
 
     def test_rejected_certificate_is_not_an_unknown_outcome(self):
         errors = [

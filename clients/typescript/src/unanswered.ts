@@ -22,7 +22,7 @@ export function noResponseError(
   node: string,
   error: unknown,
 ): LeaseError {
-  const text = `${operation} at ${node}: ${describe(error)}${hint(error)}`;
+  const text = `${operation} at ${node}: ${describe(error)}${hint(error, node)}`;
   return mutates && !wasNotDelivered(error)
     ? new OutcomeUnknownError(text, error)
     : new UnavailableError(text, error);
@@ -41,9 +41,13 @@ interface SystemError {
  * Returns advice for an error that suggests a wrong scheme or port, such as https:// for a node
  * without TLS, and '' for any other.
  */
-function hint(error: unknown): string {
+function hint(error: unknown, node: string): string {
+  if (error instanceof UnexpectedResponseError) {
+    // A TLS port responds to plaintext with status 400.
+    return error.status === 400 && node.startsWith('http:') ? ', or the node may require TLS' : '';
+  }
   const code = ((error as SystemError)?.cause as SystemError | undefined)?.code ?? '';
-  return /^(HPE_|ERR_SSL_WRONG_VERSION|ECONNRESET|UND_ERR_SOCKET)/.test(code)
+  return /^(HPE_|ERR_SSL_WRONG_VERSION|EPROTO|ECONNRESET|UND_ERR_SOCKET)/.test(code)
     ? " (if this persists, check the scheme, and that the port is the node's --api-addr)"
     : '';
 }

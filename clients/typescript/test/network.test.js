@@ -66,6 +66,16 @@ test('holder acquires and renews at a round trip of 2.2 s', async (t) => {
   }
 });
 
+test('errors point out a wrong scheme', async () => {
+  const get = (url, options) => new Client([url], { timeoutMs: 2000, ...options }).get('k');
+  const fetch = async () => new Response('', { status: 400 });
+  await Promise.all([
+    assert.rejects(get(`https://${cluster.nodes[0].api}`), /check the scheme/),
+    assert.rejects(get('http://n1', { fetch }), /may require TLS/),
+    assert.rejects(get('https://n1', { fetch }), ({ message }) => !message.includes('TLS')),
+  ]);
+});
+
 const faults = {
   frozen: (t, node) => {
     node.process.kill('SIGSTOP');

@@ -275,6 +275,8 @@ def may_be_overload(status: int) -> bool:
 def proxy_error(url: str, status: int) -> Exception:
     """Returns the error for a response that does not come from a node."""
     problem = f"HTTP status {status} is from a proxy, or this is not a node's --api-addr"
+    if status == 400 and url.startswith("http:"):  # how a TLS port responds to plaintext
+        problem += ", or the node may require TLS"
     # A proxy's 4xx status means that it did not forward the request. The exceptions are 405 (from a
     # static error page), 408 and 499, which leave the outcome unknown.
     if 400 <= status <= 431 and status not in (405, 408):
