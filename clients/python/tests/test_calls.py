@@ -266,7 +266,7 @@ class IdentityTest(unittest.TestCase):
         late = self.send("A", 2)
         late()
         early()
-        self.assertRaises(leasenode.LeaseError, self.send("A", 1))
+        self.assertRaisesRegex(leasenode.LeaseError, "into a new cluster", self.send("A", 1))
 
     # follow gets the metadata of a WRONG_CLUSTER error, and reports whether the client moves to the
     # actual cluster. "successor" says whether that was restored from the expected one.

@@ -162,7 +162,7 @@ export class WrongClusterError extends LeaseError {
   ) {
     super(
       'WRONG_CLUSTER',
-      `expected cluster ${expected}, but the node belongs to cluster ${actual}: check the endpoints`,
+      `expected cluster ${expected}, but the node belongs to cluster ${actual}: check the endpoints; if the cluster was replaced on purpose, restart the client without the old ID`,
       {
         cause,
         metadata: { expected, actual, successor: String(successor) },
@@ -189,7 +189,7 @@ export class RolledBackError extends LeaseError {
   ) {
     super(
       'ROLLED_BACK',
-      `cluster ${clusterId} was rolled back from log index ${seen} to ${index} and may repeat epochs: replace it with "leasenode init --restore"`,
+      `cluster ${clusterId} was rolled back from log index ${seen} to ${index} and may repeat epochs: save a backup, and restore it into a new cluster`,
     );
   }
 }

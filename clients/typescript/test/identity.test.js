@@ -65,6 +65,7 @@ test('real clusters', async (t) => {
       target = other;
       await assert.rejects(moved.acquire(request), {
         name: 'WrongClusterError',
+        message: /restart the client without the old ID/,
         expected: oldId,
         actual: otherId,
       });
@@ -99,7 +100,7 @@ test('real clusters', async (t) => {
       rmSync(dir, { recursive: true });
       renameSync(`${dir}.copy`, dir);
     });
-    await assert.rejects(holder.acquire('lost/0'), RolledBackError);
+    await assert.rejects(holder.acquire('lost/0'), /RolledBackError: .* into a new cluster/);
     assert.deepEqual(
       signals.map(({ reason }) => reason?.fenceCause),
       ['rolled_back', 'rolled_back'],
