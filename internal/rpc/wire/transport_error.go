@@ -72,6 +72,10 @@ func withHint(why string) string {
 		{"tls: expired certificate", "the client's certificate has expired, or the node's clock is wrong"},
 		{"does not look like a TLS handshake", "the node does not use TLS"},
 		{"tls: certificate required", "the node requires a certificate"},
+		{"tls: bad certificate", "the node has rejected the client's certificate"},
+		// A node that rejects a certificate closes the connection, often before the client has read why.
+		{"broken pipe", "if this persists with TLS, check that the client has a certificate that the node accepts"},
+		{"missing selected ALPN property", "the endpoint may be a peer port or a proxy instead of the node's --api-addr"},
 		// Both a peer port and a TLS port close the connection without a response.
 		{
 			"reading server preface",

@@ -51,3 +51,15 @@ func TestPrefaceErrorsNameTheLikelyMistake(t *testing.T) {
 		}
 	}
 }
+
+func TestHintsForTLSFailures(t *testing.T) {
+	for why, want := range map[string]string{
+		"error reading server preface: remote error: tls: bad certificate": "rejected the client's certificate",
+		"credentials: cannot check peer: missing selected ALPN property":   "peer port",
+		"broken pipe": "a certificate that the node accepts",
+	} {
+		if got := withHint(why); !strings.Contains(got, want) {
+			t.Errorf("withHint() = %q, want it to contain %q", got, want)
+		}
+	}
+}
