@@ -144,7 +144,8 @@ const (
 	// CauseRejected means that the store rejected the last renewal without ending the lease, for
 	// example because the client lost its permission. See [FencedError.Rejection].
 	CauseRejected FenceCause = "rejected"
-	// CauseSuperseded means that the store has granted the key again.
+	// CauseSuperseded means that the key has another epoch at the store. Normally it was granted
+	// again, but its record may also have been retired, or lost in a restore or a rollback.
 	CauseSuperseded FenceCause = "superseded"
 	// CauseExpired means that the deadline passed without a failed renewal, as in a paused process
 	// or a suspended machine, or that the lease expired at the store and the key has not been
@@ -183,8 +184,12 @@ func (e *FencedError) Detail() string {
 func (e *FencedError) Error() string {
 	next := "acquire it again"
 	switch e.Reason {
+	case ReasonLost:
+		if e.Cause == CauseRolledBack {
+			next += " after the cluster is restored from a backup"
+		}
 	case ReasonReleased:
-		return fmt.Sprintf("the lease of %q at epoch %d is no longer held: it is being released (%s, %s)",
+		return fmt.Sprintf("the lease of %q at epoch %d is no longer held: its holder gave it up (%s, %s)",
 			e.Key, e.Epoch, e.Reason, e.Cause)
 	case ReasonClosed:
 		return fmt.Sprintf("the lease of %q at epoch %d is no longer held: "+

@@ -100,13 +100,17 @@ func TestErrorMessagesGiveCauseAndRemedy(t *testing.T) {
 			&lease.FencedError{Reason: lease.ReasonLost, Cause: lease.CauseSuperseded, Key: "the/key", Epoch: 7},
 			[]string{`"the/key"`, "epoch 7", "lease_lost", "superseded", "stop", "acquire it again"},
 		},
+		"fenced, rolled back": {
+			&lease.FencedError{Reason: lease.ReasonLost, Cause: lease.CauseRolledBack},
+			[]string{"acquire it again after the cluster is restored"},
+		},
 		"closed": {
 			&lease.FencedError{Reason: lease.ReasonClosed, Cause: lease.CauseClosed, Key: "the/key", Epoch: 7},
 			[]string{`"the/key" at epoch 7 is no longer held`, "holder_closed", "without releasing it"},
 		},
 		"released": {
 			&lease.FencedError{Reason: lease.ReasonReleased, Cause: lease.CauseReleased, Key: "the/key", Epoch: 7},
-			[]string{`"the/key" at epoch 7 is no longer held`, "lease_released", "being released"},
+			[]string{`"the/key" at epoch 7 is no longer held`, "lease_released", "gave it up"},
 		},
 		"invalid": {
 			&lease.InvalidError{Field: "ttl", Problem: "0s is outside", Limit: "100ms to 24h"},
