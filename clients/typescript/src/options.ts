@@ -139,8 +139,8 @@ export function newTransport(options: ClientOptions): Transport {
   });
 }
 
-function endpointURLs({ endpoints, tls }: ClientOptions): string[] {
-  const scheme = tls ? 'https://' : 'http://';
+function endpointURLs({ endpoints, tls, token, tokenFile }: ClientOptions): string[] {
+  const scheme = tls || token || tokenFile ? 'https://' : 'http://';
   const limit = `one or more node addresses, such as ["${scheme}10.0.0.1:7201"]`;
   if (!Array.isArray(endpoints) || endpoints.length === 0) {
     throw new InvalidError(

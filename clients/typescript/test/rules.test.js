@@ -362,7 +362,7 @@ test('client without endpoints reads the environment, and keeps the last valid t
   for (const token of ['new\n', '']) {
     writeFileSync(file, token);
     await eventually('the token is reloaded', () =>
-      client.list().catch(({ message }) => message === 'http://a:1/v1/leases Bearer new'),
+      client.list().catch(({ message }) => message === 'https://a:1/v1/leases Bearer new'),
     );
   }
 });
