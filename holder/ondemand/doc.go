@@ -42,9 +42,8 @@
 //     DrainTimeout has not passed, the move returns to step 1.
 //  3. The key stops. The remaining callers are cut.
 //
-// If a key's long callers always overlap, step 1 finds no such moment. So new callers also wait during the last seconds
-// of DrainTimeout: twice the duration of the slowest long caller that has ended during the move, up to 5 s. Callers of
-// over 5 s do not count, and may be cut.
+// If a key's long callers always overlap, step 1 finds no such moment. So if two of up to 5 s have left no gap during
+// the move, new callers also wait in the last 5 s of DrainTimeout. Slower callers may still be cut.
 //
 // A move does not wait for a stream.
 //

@@ -21,9 +21,9 @@ const (
 	// ShortRequest is the age at which a request becomes long, and so the limit on an ordinary hold. A move should
 	// delay a request by at most a second: half for the hold, and half for passing the lease to the next owner.
 	ShortRequest = 500 * time.Millisecond
-	// maxLastHold limits how long before its deadline a move holds requests back. Many clients time out after 10 s,
+	// lastHold is how long before its deadline a move holds requests back. Many clients time out after 10 s,
 	// so a longer hold could fail more requests than it saves.
-	maxLastHold = 5 * time.Second
+	lastHold = 5 * time.Second
 	// Never is a time in the infinite future.
 	Never = time.Duration(math.MaxInt64)
 )
@@ -34,25 +34,30 @@ type moving struct {
 	// cooldownEnds is the earliest time for a second hold, after the first has returned to Draining. Requests that were
 	// held back retry only at intervals, so without this pause they could miss the gap, and wait through both holds.
 	cooldownEnds time.Duration
-	// lastHold is how long before the deadline the last hold begins. Zero means that there is none.
-	lastHold time.Duration
+	// needsLastHold is set once two long requests, which the last hold could save, have left no gap between them.
+	needsLastHold bool
+	// gapEnds is when the next such request can begin and have left a gap. A shorter gap could fall into a cooldown.
+	gapEnds time.Duration
 }
 
-// allowFor makes room in the last hold for a request like one that has just ended, and for one twice as slow. It
-// ignores those that need no such hold, or that none could save.
-func (m *moving) allowFor(took time.Duration) {
-	if ShortRequest <= took && took <= maxLastHold {
-		m.lastHold = max(m.lastHold, min(2*took, maxLastHold))
+// noteEnd records that the request u has ended during the move.
+func (m *moving) noteEnd(u *Use, now time.Duration) {
+	if now < u.becomesLongAt() || now-u.began > lastHold {
+		return
 	}
+	if u.began < m.gapEnds {
+		m.needsLastHold = true
+	}
+	m.gapEnds = now + ShortRequest
 }
 
-func (m *moving) lastHoldBegins() time.Duration { return m.Deadline - m.lastHold }
+func (m *moving) lastHoldBegins() time.Duration { return m.Deadline - lastHold }
 
 // lastHoldEnds is after the deadline, because with [Move.Keep], the move that cuts only arrives then.
 func (m *moving) lastHoldEnds() time.Duration { return m.Deadline + ShortRequest }
 
 func (m *moving) inLastHold(now time.Duration) bool {
-	return m.lastHold > 0 && m.lastHoldBegins() <= now && now < m.lastHoldEnds()
+	return m.needsLastHold && m.lastHoldBegins() <= now && now < m.lastHoldEnds()
 }
 
 // Moving reports whether the key has to move, and has not begun to stop.

@@ -73,7 +73,7 @@ func move(t *testing.T, clients []*client) (now, longestHold time.Duration) {
 }
 
 // A request may be cut only if it takes over 5 s, only if several clients send long ones, which then overlap, and only
-// after the deadline. A hold lasts over 500 ms only to save such requests of up to 5 s.
+// after the deadline. A hold lasts over 500 ms only to save long requests of up to 5 s.
 func TestMoveFollowsItsRulesUnderRandomTraffic(t *testing.T) {
 	cuts := 0
 	for seed := range uint64(2000) {
@@ -81,23 +81,23 @@ func TestMoveFollowsItsRulesUnderRandomTraffic(t *testing.T) {
 		upTo := func(d time.Duration) time.Duration {
 			return step + time.Duration(random.Int64N(int64(d))).Truncate(step)
 		}
-		// The first clients send requests of 1 to 14 s, each of which fits in the move's 15 s. The rest send short
+		// The first clients send requests of 0.5 to 14 s, each of which fits in the move's 15 s. The rest send short
 		// ones.
 		longClients := random.IntN(4)
 		var clients []*client
-		var lastHold time.Duration // an ordinary hold can run into it
+		holdLimit := 500 * time.Millisecond
 		for range longClients {
-			c := &client{duration: time.Second + upTo(13*time.Second), next: upTo(moveAt)}
+			c := &client{duration: 500*time.Millisecond + upTo(upTo(13*time.Second)), next: upTo(moveAt)}
 			clients = append(clients, c)
-			if longClients > 1 && c.duration <= 5*time.Second {
-				lastHold = max(lastHold, min(2*c.duration, 5*time.Second))
+			if c.duration <= 5*time.Second {
+				holdLimit = 5500 * time.Millisecond // an ordinary hold can run into the last one
 			}
 		}
 		for range 1 + random.IntN(5) {
 			clients = append(clients, &client{duration: upTo(400 * time.Millisecond), pause: upTo(100 * time.Millisecond)})
 		}
 		stopped, longestHold := move(t, clients)
-		require.LessOrEqual(t, longestHold, 500*time.Millisecond+lastHold, "seed %d", seed)
+		require.LessOrEqual(t, longestHold, holdLimit, "seed %d", seed)
 		if longClients == 0 {
 			require.Less(t, stopped-moveAt, time.Second, "seed %d: the move waited for a stream", seed)
 		}
@@ -113,16 +113,24 @@ func TestMoveFollowsItsRulesUnderRandomTraffic(t *testing.T) {
 	require.Positive(t, cuts)
 }
 
-// The key has a stream that must not be cut yet, and requests of a second.
+func TestLastHoldIgnoresOccasionalLongRequests(t *testing.T) {
+	subscription := &client{duration: time.Hour}
+	_, longestHold := move(t, []*client{subscription, {duration: time.Second, pause: 5 * time.Second}})
+	require.LessOrEqual(t, longestHold, 500*time.Millisecond)
+}
+
+// The key has a stream that must not be cut yet, and overlapping requests of a second.
 func TestLastHoldEndsIfNoCutFollows(t *testing.T) {
 	var k keystate.Key
 	k.Serve()
 	k.Stream(k.Begin(0))
 	k.Move(keystate.Move{Deadline: deadline, Keep: func() bool { return false }})
-	k.End(k.Begin(0), time.Second)
+	first, second := k.Begin(0), k.Begin(0)
+	k.End(first, time.Second)
+	k.End(second, time.Second)
 
 	begins := k.Advance(time.Second)
-	require.Equal(t, deadline-2*time.Second, begins)
+	require.Equal(t, deadline-5*time.Second, begins)
 	require.Equal(t, deadline, k.Advance(begins))
 	require.True(t, k.Settled(begins), "the cut need not wait for the deadline")
 	ends := k.Advance(deadline)

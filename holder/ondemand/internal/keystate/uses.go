@@ -51,7 +51,7 @@ func (k *Key) End(u *Use, now time.Duration) {
 	}
 	k.requests.Remove(u.request)
 	if k.move != nil {
-		k.move.allowFor(now - u.began)
+		k.move.noteEnd(u, now)
 	}
 	if now >= u.becomesLongAt() && k.hasLongRequest(now) {
 		// Another long request is still running, so this key's long requests overlap. That makes it costly to move.
