@@ -233,6 +233,8 @@ func TestFixedKeyIsInEveryRequestThatIsNotKeyless(t *testing.T) {
 func TestFixedKeyCannotBeTakenFromEveryRequest(t *testing.T) {
 	_, err := keys.Parse(lenient("main"))
 	assert.ErrorContains(t, err, "no request would go to the leader")
+	_, err = keys.Parse(keys.Config{Keys: []string{"main"}, Keyless: []string{"/{path...}"}})
+	assert.ErrorContains(t, err, "no request would go to the leader")
 }
 
 func TestSecretCanBeLongerThanAName(t *testing.T) {

@@ -36,13 +36,20 @@ func Parse(c Config) (*Rules, error) {
 		l, err := newKeylessPattern(pattern)
 		rules.keyless = append(rules.keyless, l)
 		faults = append(faults, err)
-	}
-	if rules.fixed != "" && slices.Contains(c.Keyless, "/") {
-		faults = append(faults, &lease.InvalidError{
-			Field: "keyless", Problem: `is "/"`, Limit: "narrower with a fixed key, or no request would go to the leader",
-		})
+		if rules.fixed != "" && matchesEverything(pattern) {
+			faults = append(faults, &lease.InvalidError{
+				Field:   "keyless",
+				Problem: fmt.Sprintf("is %q", pattern),
+				Limit:   "narrower with a fixed key, or no request would go to the leader",
+			})
+		}
 	}
 	return rules, errors.Join(faults...)
+}
+
+// matchesEverything reports whether a --keyless pattern is "/" or "/{NAME...}".
+func matchesEverything(pattern string) bool {
+	return pattern == "/" || strings.LastIndex(pattern, "/") == 0 && strings.HasSuffix(pattern, "...}")
 }
 
 // add parses one --key pattern.
