@@ -72,6 +72,22 @@ func TestFixedKeyMovesWithoutFailingOverlappingRequests(t *testing.T) {
 	}
 }
 
+// Kubernetes does not wait for one pod to exit before it stops the next.
+func TestFixedKeyRequestsThatAreHeldBackOutlastTheirStandby(t *testing.T) {
+	inEveryMode(t, func(s *service) {
+		replicas := s.startElection()
+		leader, standby := replicas[0], replicas[1]
+		leader.begin("/answer?1h")
+		leader.signal()
+		time.Sleep(11 * time.Second)
+		leader.begin("/wait?1s")
+		leader.begin("/wait?2s") // they overlap, so the leader holds requests back from 17 s to 22 s
+		standby.signal()
+		time.Sleep(6500 * time.Millisecond)
+		require.Equal(s, "200 r3", standby.get("/"))
+	})
+}
+
 // The application's own check, in [service.use], fails the test if two replicas serve at once.
 func TestFixedKeySurvivesARollingDeployment(t *testing.T) {
 	inEveryMode(t, func(s *service) {
