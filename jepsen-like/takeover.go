@@ -32,8 +32,6 @@ const (
 	// round.
 	observeTime   = 2 * time.Second
 	observeRounds = 12
-	// minSilence is how long a partitioned former owner must have stopped writing, if that is more than its TTL.
-	minSilence = 5 * time.Second
 	// pauseAttempts limits how often retryTakeover pauses an owner.
 	pauseAttempts = 5
 	// takeoverTTLs is how many lease durations a takeover may take. The owner's lease must expire first. So
@@ -156,7 +154,7 @@ func (t *chaosRun) forceTakeover(ctx context.Context, kind nemesis.Kind) (releas
 	if takenOver && kind == nemesis.PartitionOwner {
 		// A leader that stops only when the cluster tells it to would pass if the partition ended now.
 		t.observeAfterTakeover(ctx, owner.Key)
-		t.awaitSilence(ctx, owner.Key, max(minSilence, estimatedTTL))
+		t.awaitSilence(ctx, owner.Key, max(t.recovery, estimatedTTL))
 	}
 	fault.Detail = fmt.Sprintf("%s, epoch %d", owner.Key, owner.Epoch)
 	err = heal()

@@ -106,11 +106,14 @@ func TestShellLeaderVerdicts(t *testing.T) {
 			code:       exitPass,
 			wantOutput: []string{"  pass     takeover", "exited by itself: exit status 4"},
 		},
-		// Waiting for each renewal to time out makes it far slower than its successor.
+		// Waiting for each renewal to time out makes it far slower than its successor. To save time, only the
+		// first timeout is long.
 		"stops only when a renewal is rejected": {
 			command: `set -- job --owner $LEASENODE_HOLDER --ttl 3s
 				epoch=$(leasenode acquire "$@" --wait 5m | sed -n 's/.*: epoch \([0-9]*\).*/\1/p')
-				while leasenode renew "$@" --epoch "$epoch" --timeout 1s; [ $? != 4 ]; do echo "wrote $epoch"; sleep 0.1; done`,
+				while leasenode renew "$@" --epoch "$epoch" --timeout "${timeout:-14s}"
+					case $? in 0) timeout= ;; 4) false ;; *) timeout=500ms ;; esac
+				do echo "wrote $epoch"; sleep 0.1; done`,
 			faults:     "partition",
 			code:       exitFail,
 			wantOutput: []string{"kept writing with epoch", "FAIL: the application failed its lease checks (takeover)"},
