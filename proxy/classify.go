@@ -32,7 +32,7 @@ var failureRules = []failureRule{
 	{"key_not_placed", hasType[notPlacedError], describeNotPlaced},
 	{"not_stored", is(tenantdb.ErrNotStored), badGateway("proxy_internal_error", tenantdb.ErrNotStored.Error()+seeLog)},
 	{"outcome_unknown", is(httponce.ErrMaybeExecuted), badGateway("connection_terminated",
-		"the replica failed or gave up the key before the response was complete")},
+		"a connection broke, or the replica gave up the key, before the response was complete")},
 
 	{"missing_key", is(keys.ErrMissing), describeBadRequest},
 	{"invalid_key", is(keys.ErrInvalid), describeBadRequest},
