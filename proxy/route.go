@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"net/http"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/leasenode/leasenode/holder/ondemand"
@@ -28,6 +29,8 @@ const (
 	minRouteTimeout = 30 * time.Second
 	// cutOffRouteTimeout applies when the replica has stepped aside, so that the client can try another.
 	cutOffRouteTimeout = 2 * time.Second
+	// handoverTime is how long a key may take from its owner's last rejection to its next owner.
+	handoverTime = 2 * time.Second
 	// The delay before a request is forwarded again grows slowly within this range, because most moves are short.
 	minForwardDelay = 5 * time.Millisecond
 	maxForwardDelay = 200 * time.Millisecond
@@ -156,7 +159,15 @@ func (p *proxy) admit(req *request) error {
 func (p *proxy) reachOwner(req *request) error {
 	waiting, giveUp := context.WithTimeout(req.in.Context(), p.routeTimeout())
 	defer giveUp()
-	unbind := context.AfterFunc(p.routing, giveUp)
+	// An owner that rejects the request is about to hand the key over, so even a shutdown waits for that.
+	var handoverDeadline atomic.Int64
+	handoverTimeLeft := func() time.Duration { return time.Duration(handoverDeadline.Load()) - p.now() }
+	unbind := context.AfterFunc(p.routing, func() {
+		for handoverTimeLeft() > 0 && p.relaying.Err() == nil && waiting.Err() == nil {
+			await(waiting, time.After(retryInterval))
+		}
+		giveUp()
+	})
 	defer unbind()
 	unbindHealth := context.AfterFunc(p.health.current.Load().connected, func() {
 		await(waiting, time.After(cutOffRouteTimeout))
@@ -187,6 +198,9 @@ func (p *proxy) reachOwner(req *request) error {
 		err = p.relay(req, owner, route.Owner)
 		if err == nil {
 			return nil
+		}
+		if errors.Is(err, errNotOwner) {
+			handoverDeadline.Store(int64(p.now() + handoverTime))
 		}
 		inst.replica.Invalidate(route)
 		err = fmt.Errorf("forward to %s: %w", route.Address, err)

@@ -147,11 +147,8 @@ func (p *proxy) stopApplication() error {
 
 // closeServer shuts down the proxy's server. Requests that it is forwarding to peers get at least relayTime to finish.
 func (p *proxy) closeServer(inst *instance, relayTime time.Duration) {
-	routeTime := lingerTime + lastResponseTime
+	const routeTime = lingerTime + lastResponseTime
 	relayTime = max(relayTime, routeTime)
-	if len(inst.replica.Membership().Peers) > 0 {
-		routeTime = relayTime // a peer may be holding requests back for a move
-	}
 	routing := time.AfterFunc(routeTime, p.stopRouting)
 	defer routing.Stop()
 	relaying := time.AfterFunc(relayTime, p.stopRelaying)

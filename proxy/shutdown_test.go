@@ -348,6 +348,17 @@ func TestShutdownOfTheLastReplicaRejectsLateRequests(t *testing.T) {
 	})
 }
 
+// Each replica still sees the other, but neither can start a key.
+func TestShutdownOfAllReplicasRejectsLateRequests(t *testing.T) {
+	simulate(t, func(s *service) {
+		a, b := s.start(), s.start()
+		a.signal()
+		b.signal()
+		time.Sleep(8 * time.Second)
+		require.Less(s, timed(func() { require.Contains(s, a.get("/t/late/"), "503") }), 3*time.Second)
+	})
+}
+
 // The application saves from 7 s to 37 s. Meanwhile, the cluster is unreachable for longer than the TTL of 3.5 s.
 func TestShutdownReportsALeaseLostWhileSaving(t *testing.T) {
 	simulate(t, func(s *service) {

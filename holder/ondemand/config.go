@@ -88,7 +88,7 @@ type Config[T any] struct {
 	// NoBalance, zero means no limit, because the next caller could start the key on another replica.
 	IdleTimeout time.Duration
 	// DrainTimeout is how long a key that moves to another replica waits for its callers, before it cancels their
-	// [Route.Context]. The key admits new callers meanwhile, except in the last 5 s at most. Zero means
+	// [Route.Context]. The key admits new callers meanwhile, but may hold them back near the end. Zero means
 	// [DefaultDrainTimeout].
 	DrainTimeout time.Duration
 	// MaxKeys limits the keys that the replica holds, including those that are starting or stopping.

@@ -7,7 +7,7 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand/internal/keystate"
 )
 
-// HandOver is like [Replica.Drain], but cuts no callers. These keys keep serving until you call [Replica.Cut]:
+// HandOver is like [Replica.Drain], but cuts no callers. These keys stay until you call [Replica.Cut]:
 //
 //   - Keys that have a stream.
 //   - Keys for which keep returns true. keep must not be nil, block or use the replica.
