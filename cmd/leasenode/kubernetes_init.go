@@ -51,7 +51,10 @@ func (s *releaseSetup) initialize(ctx context.Context, c clusterClient) error {
 		return err
 	}
 
-	if err := s.recordJump(ctx, clusters, proposed.ClusterID); err != nil {
+	if err := s.checkJump(clusters, proposed.ClusterID); err != nil {
+		return err
+	}
+	if err := s.recordJump(ctx, proposed.ClusterID); err != nil {
 		return err
 	}
 	if err := s.release.Record(ctx, kube.Cluster{Origin: origin, ID: proposed.ClusterID}); err != nil {
@@ -92,13 +95,13 @@ func (s *releaseSetup) checkRecord(ctx context.Context, origin, id string) (map[
 	}
 }
 
-// recordJump checks and records the option --jump N of a restore, which makes the new cluster's epochs start at least N
+// checkJump checks the option --jump N of a restore, which makes the new cluster's epochs start at least N
 // above the backup's highest epoch.
 //
 // The option may be left over in the chart's values from an earlier restore. The new cluster would then repeat the
 // epochs of the cluster from that restore. So the record also has an entry "jump.N" for each cluster with a jump, and
-// recordJump fails unless N exceeds the jumps of all other clusters. Without the option, N is 0.
-func (s *releaseSetup) recordJump(ctx context.Context, clusters map[string]string, id string) error {
+// checkJump fails unless N exceeds the jumps of all other clusters. Without the option, N is 0.
+func (s *releaseSetup) checkJump(clusters map[string]string, id string) error {
 	for entry, cluster := range clusters {
 		jump, isJumpEntry := parseJumpEntry(entry)
 		if isJumpEntry && cluster != id && jump >= s.options.Jump {
@@ -107,6 +110,10 @@ func (s *releaseSetup) recordJump(ctx context.Context, clusters map[string]strin
 				cluster, jump)
 		}
 	}
+	return nil
+}
+
+func (s *releaseSetup) recordJump(ctx context.Context, id string) error {
 	if s.options.Jump == 0 {
 		return nil
 	}

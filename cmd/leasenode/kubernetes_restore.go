@@ -39,10 +39,26 @@ func (s *releaseSetup) ensureRestored(ctx context.Context, c clusterClient, stat
 	}
 
 	// The values may have changed since the cluster was created.
-	if err := s.recordJump(ctx, clusters, status.ClusterID); err != nil {
+	if err := s.checkJump(clusters, status.ClusterID); err != nil {
 		return err
 	}
-	if err := s.restore(ctx, c); err != nil || action == restoreRecorded {
+	restore, err := s.planRestore()
+	if err != nil {
+		return err
+	}
+	if action == restoreRecorded {
+		// Record first, because no later attempt gets here once the restore is done.
+		if err := s.recordJump(ctx, status.ClusterID); err != nil {
+			return err
+		}
+		return s.restore(ctx, c, restore)
+	}
+
+	// Record afterward, because a cluster that is in use rejects the restore.
+	if err := s.restore(ctx, c, restore); err != nil {
+		return err
+	}
+	if err := s.recordJump(ctx, status.ClusterID); err != nil {
 		return err
 	}
 	return s.release.Record(ctx, kube.Cluster{Origin: origin, ID: status.ClusterID})
@@ -111,13 +127,11 @@ func (s *releaseSetup) planRestore() (restore *backup.Restore, err error) {
 }
 
 // restore sends the restore to the cluster. Without a backup, the cluster keeps its current settings.
-func (s *releaseSetup) restore(ctx context.Context, c clusterClient) error {
-	restore, err := s.planRestore()
-	if err == nil && s.file == "" {
-		err = s.keepSettings(ctx, c, restore)
-	}
-	if err != nil {
-		return err
+func (s *releaseSetup) restore(ctx context.Context, c clusterClient, restore *backup.Restore) error {
+	if s.file == "" {
+		if err := s.keepSettings(ctx, c, restore); err != nil {
+			return err
+		}
 	}
 	result, err := s.runRestore(ctx, c, restore)
 	if _, rejected := errors.AsType[*lease.RestoreError](err); rejected {

@@ -211,6 +211,15 @@ func TestKubernetesSetupChanges(t *testing.T) {
 			record: record{"restore-empty.old": "new"},
 			want:   "record map[jump.7:new], restore",
 		},
+		// A jump that has had no effect must not block later restores.
+		"jump of a failed restore": {status: running, lost: "old", jump: 7, record: record{}, want: "restore"},
+		"invalid jump": {
+			status:    restoring,
+			lost:      "old",
+			jump:      1<<64 - 1,
+			record:    record{"restore-empty.old": "new"},
+			permanent: true,
+		},
 		// The restore is done, so the Job does not need its file, and changes nothing.
 		"sync after restore": {status: running, file: "gone", record: record{"restore.gone": "new"}},
 		// This origin has already created the cluster "second".
@@ -286,7 +295,7 @@ func (usedCluster) Restore(context.Context, []byte) (lease.RestoreProgress, erro
 func TestKubernetesRejectedRestoreAdvisesAgainstInit(t *testing.T) {
 	s := new(fakeRelease).setup(t)
 	s.lostCluster = "old"
-	err := s.restore(t.Context(), usedCluster{})
+	err := s.ensureRestored(t.Context(), usedCluster{}, client.Status{ClusterID: "new"})
 	assert.ErrorContains(t, err, `do not run "leasenode init"`)
 	assert.Equal(t, exitUsage, exitCode(err))
 }
