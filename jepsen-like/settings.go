@@ -102,7 +102,8 @@ func (s *settings) define(flags *pflag.FlagSet) {
 		"inject a bug into the nodes, to test the checkers: "+strings.Join(brokenNames(), ", "))
 
 	flags.DurationVar(&s.recovery, "recovery", 20*time.Second,
-		"time within which every node must serve requests after faults heal, and a workload must start")
+		"time within which every node must serve requests after faults heal, and a workload must start; "+
+			"also how long a partitioned former leader must stay silent")
 	flags.StringVar(&s.checkDir, "check", "", "check the saved run in this directory")
 }
 
