@@ -75,6 +75,9 @@ type Consensus interface {
 	// ConfirmLeadership verifies that this node was the leader after the call began, which makes a
 	// subsequent read linearizable. Otherwise it returns [lease.ErrUnavailable].
 	ConfirmLeadership(ctx context.Context) error
+	// CountRequest reports a request that costs CPU time without reaching Raft, so that an overload which it causes
+	// is not blamed on renewals. It does not block.
+	CountRequest(ctx context.Context)
 	// Reading returns the current time on the cluster clock, including the time that has passed since the last
 	// log entry. Only the leader knows that time, so other nodes report false.
 	Reading() (lease.Instant, bool)

@@ -49,6 +49,7 @@ type fakeNode struct {
 	wait      func(ctx context.Context, poll protocol.Poll) (lease.Result, error)
 	releaseTo func(ctx context.Context, m protocol.Mutation, to string) (lease.Result, error)
 	ticks     int                 // the calls of Tick so far
+	counted   int                 // the calls of CountRequest so far
 	proposed  []protocol.Mutation // the arguments of Propose so far
 
 	now       lease.Instant  // the time in the last applied log entry
@@ -128,6 +129,8 @@ func (f *fakeNode) ConfirmLeadership(ctx context.Context) error {
 	}
 	return nil
 }
+
+func (f *fakeNode) CountRequest(context.Context) { f.locked(func() { f.counted++ }) }
 
 func (f *fakeNode) Tick(ctx context.Context) error {
 	f.mu.Lock()

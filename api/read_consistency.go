@@ -40,6 +40,7 @@ func readConsistently[V any](
 	find func() (V, expirables, error),
 ) (view V, asOf lease.Instant, err error) {
 	if consistency == lease.Stale {
+		s.node.Backend().CountRequest(ctx)
 		view, found, err := find()
 		return view, found.committedTime, err
 	}

@@ -42,7 +42,8 @@ func (m unaryMethod) serve(
 	if err != nil {
 		return nil, rejectUndecoded(ctx, intercept, m.fullName, err)
 	}
-	e := envelope{memory: m.node.Calls.NewReservation(ctx, admission.IsRenewal(m.fullName))}
+	isRenewal := admission.IsRenewal(m.fullName)
+	e := envelope{memory: m.node.Calls.NewReservation(ctx, isRenewal)}
 	defer e.memory.Release()
 
 	// The generated handler allocates an empty request, and calls this to fill it.
@@ -56,6 +57,9 @@ func (m unaryMethod) serve(
 
 	response, err := m.generated(m.service, ctx, decode, intercept)
 	if e.err != nil { // the generated handler has returned without running the interceptors
+		if !isRenewal {
+			m.node.Backend().CountRequest(ctx)
+		}
 		return nil, rejectUndecoded(ctx, intercept, m.fullName, e.err)
 	}
 	return response, err

@@ -21,6 +21,7 @@ import (
 // its API port, from its own event log. This handler applies the client's quota, memory limit and permissions,
 // and leaves the rest to package watch.
 func (s *leaseServer) Watch(req *leasepb.WatchRequest, stream grpc.ServerStreamingServer[leasepb.WatchResponse]) error {
+	s.node.Backend().CountRequest(stream.Context())
 	r, err := wire.WatchFromProto(req)
 	if err != nil {
 		return err

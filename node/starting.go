@@ -108,6 +108,7 @@ func (s starting) Waiters(lease.WaitersRequest) (lease.WaitersPage, error) {
 	return lease.WaitersPage{}, s.unavailable()
 }
 
+func (s starting) CountRequest(context.Context)            {}
 func (s starting) ConfirmLeadership(context.Context) error { return s.unavailable() }
 func (s starting) Tick(context.Context) error              { return s.unavailable() }
 func (s starting) Reading() (lease.Instant, bool)          { return 0, false }

@@ -164,6 +164,19 @@ func TestLateLeaderRejectsOnlyIfItsLoadRecurs(t *testing.T) {
 	}
 }
 
+func TestLateLeaderDoesNotBlameRenewalsForOtherRequests(t *testing.T) {
+	withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {
+		l.cpuDelay.Store(int64(50 * time.Millisecond))
+		renewals{size: 10}.sendUntil(l, func() bool {
+			for range 100 {
+				l.CountRequest(flow.With(t.Context(), "reader"))
+			}
+			return false
+		})
+		l.mustDo(t, acquire("new", "o", time.Hour))
+	})
+}
+
 // A renewal succeeds even if it cannot attach its lease to the session that it names. It then recurs.
 func TestLateLeaderCountsRenewalsThatDoNotAttach(t *testing.T) {
 	withIdleCluster(t, 1, func(t *testing.T, _ *cluster, l *member, _ []*member) {

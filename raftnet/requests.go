@@ -83,9 +83,13 @@ func (n *Node) Tick(ctx context.Context) error {
 //
 // One round of heartbeats serves all calls that are waiting when it starts.
 func (n *Node) ConfirmLeadership(ctx context.Context) error {
-	n.load.count(ctx, 1, 0)
+	n.CountRequest(ctx)
 	return n.reads.confirm(ctx)
 }
+
+// CountRequest records a request of the client in ctx that renews nothing. Admission control blames renewals only for
+// their share of all requests, so call it for those that reach no other method, such as stale reads. It does not block.
+func (n *Node) CountRequest(ctx context.Context) { n.load.count(ctx, 1, 0) }
 
 // ChangeMember applies a membership change on the leader and returns once it is committed. It is
 // idempotent. Errors:

@@ -42,7 +42,7 @@ func (n *Node) Wait(ctx context.Context, lp protocol.Poll) (lease.Result, error)
 	if err := n.admission.admit(ctx, lp.Mutation.Key); err != nil {
 		return lease.Result{}, err
 	}
-	n.load.count(ctx, 1, 0)
+	n.CountRequest(ctx)
 	p, err := n.waits.join(ctx, lp)
 	if err != nil {
 		return lease.Result{}, err
