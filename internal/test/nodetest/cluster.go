@@ -7,6 +7,7 @@ package nodetest
 import (
 	"context"
 	"fmt"
+	"math"
 	"net"
 	"path/filepath"
 	"sync"
@@ -133,6 +134,8 @@ func (c *Cluster) Open(ctx context.Context, i int) (*node.Node, error) {
 	// and on a busy machine a response can take a second. Tolerate a longer silence, so that the leader changes
 	// only when the test wants it to.
 	deps.Tuning.MinSilence = deps.Tuning.ElectionTimeout
+	// For the same reason, a leader that is late is not overloaded, and must not reject new leases.
+	deps.Tuning.RenewalLoad = math.Inf(1)
 	c.configure(i, &cfg, &deps)
 	n, err := node.Start(ctx, cfg, deps)
 	if err != nil {
