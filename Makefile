@@ -128,6 +128,7 @@ test-modules: test-binaries ## test the other Go modules; MODULES=examples/recip
 test-clients: test-binaries $(NPM_TARGETS) ## test the TypeScript and Python clients; ARGS="-run TypeScript"
 	@$(GO_TEST) ./clients -count=1 -v -timeout 20m $(ARGS)
 
+# Admission control takes about 8 s to react to a flood, so "make nightly" runs longer ones.
 .PHONY: test-flood
 test-flood: TIME = 5s
 test-flood: test-binaries ## check that leases survive request floods (Linux); FLOOD=watch TIME=1m ARGS="-flood-baseline 3s"
@@ -309,6 +310,7 @@ nightly: ## run everything that takes too long for CI; takes hours
 	$(MAKE) --keep-going STRICT= GOFLAGS="$(GOFLAGS) -count=1" MODULES="$(ALL_MODULES)" LINT_MODULES="$(ALL_MODULES)" \
 		COVERAGE=1 PACKAGES=./jepsen-like/internal/sim \
 		lint typescript test-long test-modules test-compat test-kubernetes test-systemd test-race simulate fuzz chaos-all test-release
+	$(MAKE) test-flood TIME=20s
 
 # Without the race detector, these tests explore more cases in the same time.
 .PHONY: test-long

@@ -19,6 +19,7 @@ import (
 
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/base/flow"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/callstream"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
@@ -49,7 +50,7 @@ type fakeNode struct {
 	wait      func(ctx context.Context, poll protocol.Poll) (lease.Result, error)
 	releaseTo func(ctx context.Context, m protocol.Mutation, to string) (lease.Result, error)
 	ticks     int                 // the calls of Tick so far
-	counted   int                 // the calls of CountRequest so far
+	counted   []string            // the flow of each call of CountRequest
 	proposed  []protocol.Mutation // the arguments of Propose so far
 
 	now       lease.Instant  // the time in the last applied log entry
@@ -130,7 +131,9 @@ func (f *fakeNode) ConfirmLeadership(ctx context.Context) error {
 	return nil
 }
 
-func (f *fakeNode) CountRequest(context.Context) { f.locked(func() { f.counted++ }) }
+func (f *fakeNode) CountRequest(ctx context.Context) {
+	f.locked(func() { f.counted = append(f.counted, flow.Of(ctx)) })
+}
 
 func (f *fakeNode) Tick(ctx context.Context) error {
 	f.mu.Lock()

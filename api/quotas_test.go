@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/metadata"
 
 	"github.com/leasenode/leasenode/api/leasepb"
@@ -81,4 +82,56 @@ func TestQuotaDebt(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestRejectedCallsCountAsLoad(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		n := startWithTokens(t)
+		client, _ := n.client()
+		ctx := metadata.AppendToOutgoingContext(t.Context(), "authorization", "Bearer bob")
+		var err error
+		want := func(code lease.Code, counted ...string) {
+			t.Helper()
+			require.Equal(t, code, lease.CodeOf(wire.FromCall(err, wire.Reads)), err)
+			n.locked(func() {
+				require.Equal(t, counted, n.counted)
+				n.counted = nil
+			})
+		}
+		const bob = "bob"
+
+		read := &leasepb.GetRequest{Key: "k"}
+		_, err = client.Get(ctx, read)
+		want(lease.CodeForbidden, bob)
+		_, err = client.Get(ctx, read) // exceeds his quota
+		want(lease.CodeExhausted, bob)
+		_, err = client.Get(t.Context(), read)
+		want(lease.CodeUnauthenticated)
+
+		stream, err := client.Watch(ctx, &leasepb.WatchRequest{})
+		require.NoError(t, err)
+		_, err = stream.Recv()
+		want(lease.CodeExhausted, bob)
+
+		malformed := renewal("k")
+		malformed.ProtoReflect().SetUnknown([]byte{0xff})
+		_, err = client.Renew(ctx, malformed)
+		want(lease.CodeInvalid, bob)
+
+		// The effects of an overload by renewals must not hide it.
+		exhaust := func(resource string) {
+			n.locked(func() {
+				n.propose = func(context.Context, []protocol.Mutation) ([]protocol.Outcome, error) {
+					return nil, &lease.ExhaustedError{Resource: resource}
+				}
+			})
+		}
+		time.Sleep(time.Second) // refills the quota
+		exhaust(protocol.SaturatedResource)
+		_, err = client.Acquire(ctx, &leasepb.AcquireRequest{Key: "k", Owner: "o", RequestId: "r", TtlMs: 1000})
+		want(lease.CodeExhausted)
+		exhaust("queued bytes")
+		_, err = client.Renew(ctx, renewal("k"))
+		want(lease.CodeExhausted)
+	})
 }

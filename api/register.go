@@ -2,11 +2,15 @@ package api
 
 import (
 	"context"
+	"errors"
 	"slices"
 
 	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/api/internal/admission"
+	"github.com/leasenode/leasenode/internal/protocol"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/lease"
 )
 
 // unaryMethod serves one unary method, whether a call arrives over gRPC, a call stream or HTTP.
@@ -57,12 +61,22 @@ func (m unaryMethod) serve(
 
 	response, err := m.generated(m.service, ctx, decode, intercept)
 	if e.err != nil { // the generated handler has returned without running the interceptors
-		if !isRenewal {
-			m.node.Backend().CountRequest(ctx)
-		}
-		return nil, rejectUndecoded(ctx, intercept, m.fullName, e.err)
+		err = rejectUndecoded(ctx, intercept, m.fullName, e.err)
+	}
+	if err != nil && isCallersFault(wire.FromCall(err, wire.Reads), isRenewal) {
+		m.node.Backend().CountRequest(ctx)
 	}
 	return response, err
+}
+
+// isCallersFault reports whether a call was rejected for what its client sent, or for how much. That excludes the
+// rejections that an overload by renewals causes: if they counted as other load, they would hide it.
+func isCallersFault(err error, isRenewal bool) bool {
+	if exhausted, ok := errors.AsType[*lease.ExhaustedError](err); ok {
+		return !isRenewal && exhausted.Resource != protocol.SaturatedResource
+	}
+	code := lease.CodeOf(err)
+	return code == lease.CodeInvalid || code == lease.CodeForbidden || code == lease.CodeWrongCluster
 }
 
 // grpcHandler adapts m to a gRPC server. It reads requests with [codec.receive], which checks the size of a request

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/base/flow"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -67,7 +68,7 @@ func (a *admission) admit(ctx context.Context, key string) error {
 	leasesHeld := a.cfg.FSM.EventLog().Held()
 	retryAfter := a.retries.next(a.load.retrySpacing())
 	return &lease.ExhaustedError{
-		Resource:   "leases while the cluster is saturated",
+		Resource:   protocol.SaturatedResource,
 		Limit:      uint64(leasesHeld),
 		RetryAfter: retryAfter,
 	}

@@ -56,6 +56,7 @@ type flood struct {
 	kind          string
 	callsMiB      int
 	duration, ttl time.Duration
+	quotas        string // appended to the policy
 }
 
 // memoryMiB returns the memory that a node may use: the budget for calls, 200 MiB for watchers and the log, 128 MiB for
@@ -73,7 +74,7 @@ func (f flood) memoryLimits() map[string]int {
 	}
 }
 
-// TestFloodFencesNoOtherIdentity floods all nodes as one identity, without quotas, while another
+// TestFloodFencesNoOtherIdentity floods all nodes as one identity, while another
 // identity at the same address holds short leases.
 func TestFloodFencesNoOtherIdentity(t *testing.T) {
 	if *floodTime == 0 {
@@ -84,6 +85,10 @@ func TestFloodFencesNoOtherIdentity(t *testing.T) {
 			testFlood(t, flood{kind: kind, callsMiB: 128, duration: *floodTime, ttl: victimTTL})
 		})
 	}
+	t.Run("quota", func(t *testing.T) {
+		const quotas = "quotas: [{identities: [flooder], requests_per_second: 10, burst: 2000}]"
+		testFlood(t, flood{kind: "history", callsMiB: 128, duration: *floodTime, ttl: victimTTL, quotas: quotas})
+	})
 	// The default budget admits far more waiting acquires, which take several seconds to build up. With so many
 	// stacks to scan, a garbage collection can stall a node that has half a core for longer than a TTL of 3 s allows.
 	t.Run("backlog", func(t *testing.T) {
@@ -99,7 +104,7 @@ func TestFloodFencesNoOtherIdentity(t *testing.T) {
 // testFlood floods a cluster from an authenticated client. The nodes must stay within their memory
 // limits and serve a client that connects late in the flood, and no holder may be fenced.
 func testFlood(t *testing.T, f flood) {
-	c := startSharedCluster(t, f, floodPolicy, "--client-connections", fmt.Sprint(addressConns))
+	c := startSharedCluster(t, f, floodPolicy+f.quotas, "--client-connections", fmt.Sprint(addressConns))
 	holders := c.holdLeases()
 	probe := c.latencyProbe()
 	if *baselineTime > 0 {
