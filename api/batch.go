@@ -40,6 +40,7 @@ func (s *leaseServer) routeBatchRenew(
 	n := len(req.GetRenewals())
 	b := newBatch(req.GetRenewals(), wire.RenewFromProto)
 	if len(b.valid) == 0 {
+		s.node.Backend().CountRequest(ctx)
 		return &leasepb.BatchResponse{Results: b.results, Leader: s.leader()}, nil
 	}
 
@@ -84,6 +85,7 @@ func (s *leaseServer) routeBatchRelease(
 	n := len(req.GetReleases())
 	b := newBatch(req.GetReleases(), wire.BatchedReleaseFromProto)
 	if len(b.valid) == 0 {
+		s.node.Backend().CountRequest(ctx)
 		return &leasepb.BatchResponse{Results: b.results, Leader: s.leader()}, nil
 	}
 

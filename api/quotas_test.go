@@ -118,19 +118,22 @@ func TestRejectedCallsCountAsLoad(t *testing.T) {
 		_, err = client.Renew(ctx, malformed)
 		want(lease.CodeInvalid, bob)
 
+		_, err = client.OpenSession(ctx, &leasepb.OpenSessionRequest{})
+		want(lease.CodeExhausted, bob)
+		_, err = client.BatchRenew(ctx, &leasepb.BatchRenewRequest{Renewals: []*leasepb.RenewRequest{{}}})
+		want("", bob)
+		_, err = client.BatchRelease(ctx, &leasepb.BatchReleaseRequest{Releases: []*leasepb.ReleaseRequest{{}}})
+		want("", bob)
+
 		// The effects of an overload by renewals must not hide it.
-		exhaust := func(resource string) {
-			n.locked(func() {
-				n.propose = func(context.Context, []protocol.Mutation) ([]protocol.Outcome, error) {
-					return nil, &lease.ExhaustedError{Resource: resource}
-				}
-			})
-		}
+		n.locked(func() {
+			n.propose = func(context.Context, []protocol.Mutation) ([]protocol.Outcome, error) {
+				return nil, &lease.ExhaustedError{Resource: "leases"}
+			}
+		})
 		time.Sleep(time.Second) // refills the quota
-		exhaust(protocol.SaturatedResource)
 		_, err = client.Acquire(ctx, &leasepb.AcquireRequest{Key: "k", Owner: "o", RequestId: "r", TtlMs: 1000})
 		want(lease.CodeExhausted)
-		exhaust("queued bytes")
 		_, err = client.Renew(ctx, renewal("k"))
 		want(lease.CodeExhausted)
 	})

@@ -8,7 +8,6 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/api/internal/admission"
-	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -63,17 +62,21 @@ func (m unaryMethod) serve(
 	if e.err != nil { // the generated handler has returned without running the interceptors
 		err = rejectUndecoded(ctx, intercept, m.fullName, e.err)
 	}
-	if err != nil && isCallersFault(wire.FromCall(err, wire.Reads), isRenewal) {
+	// A renewal that finds no memory is part of an overload by renewals, and must not count as other load.
+	if isCallersFault(err) || (e.err != nil && !isRenewal) {
 		m.node.Backend().CountRequest(ctx)
 	}
 	return response, err
 }
 
-// isCallersFault reports whether a call was rejected for what its client sent, or for how much. That excludes the
-// rejections that an overload by renewals causes: if they counted as other load, they would hide it.
-func isCallersFault(err error, isRenewal bool) bool {
+// isCallersFault reports whether err is a rejection that the client would also get from an idle node.
+func isCallersFault(err error) bool {
+	if err == nil {
+		return false
+	}
+	err = wire.FromCall(err, wire.Reads)
 	if exhausted, ok := errors.AsType[*lease.ExhaustedError](err); ok {
-		return !isRenewal && exhausted.Resource != protocol.SaturatedResource
+		return exhausted.Quota != ""
 	}
 	code := lease.CodeOf(err)
 	return code == lease.CodeInvalid || code == lease.CodeForbidden || code == lease.CodeWrongCluster

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/base/flow"
-	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -68,7 +67,7 @@ func (a *admission) admit(ctx context.Context, key string) error {
 	leasesHeld := a.cfg.FSM.EventLog().Held()
 	retryAfter := a.retries.next(a.load.retrySpacing())
 	return &lease.ExhaustedError{
-		Resource:   protocol.SaturatedResource,
+		Resource:   "leases while the cluster is saturated",
 		Limit:      uint64(leasesHeld),
 		RetryAfter: retryAfter,
 	}

@@ -7,9 +7,6 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// SaturatedResource is the Resource of the [lease.ExhaustedError] with which admission control rejects an acquire.
-const SaturatedResource = "leases while the cluster is saturated"
-
 // KeepUnknown combines the errors of a retried mutation: earlier is the error of a previous
 // attempt, or nil, and latest is the error of the retry.
 //
