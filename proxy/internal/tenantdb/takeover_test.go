@@ -187,10 +187,19 @@ func TestOpenReportsALeaseThatEndsDuringTheRestore(t *testing.T) {
 	}
 }
 
-// No deletion succeeds, so only the forgotten floor keeps the old objects from being restored.
+// unerasableStore rejects the marker with which an erasure begins.
+type unerasableStore struct{ objects.Store }
+
+func (s unerasableStore) Put(ctx context.Context, name string, content *io.SectionReader) error {
+	if strings.Contains(name, erasureSuffix) {
+		return objects.ErrUnavailable
+	}
+	return s.Store.Put(ctx, name, content)
+}
+
+// No erasure begins, so only the forgotten floor keeps the old objects from being restored.
 func TestForgetDuringAnUploadLeavesAnEmptyDatabase(t *testing.T) {
-	store := &interruptedStore{delete: func([]string) error { return objects.ErrUnavailable }}
-	r := newService(t).replica(store.install)
+	r := newService(t).replica(func(c *Config) { c.Store.objects.Store = unerasableStore{c.Store.objects.Store} })
 	o := r.start(acme).write("a")
 	release := r.objects.hold(t)
 	r.objects.requests.Store(0)
