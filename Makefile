@@ -68,11 +68,11 @@ LONG_PACKAGES = ./internal/test/crashtest ./internal/test/mutants ./clients $(SL
 
 # These start many clusters or services, and take over half of the time. In "make test", internal/test/smoke stands in for them.
 CLUSTER_PACKAGES = ./clients ./cmd/leasenode ./deploy/containertest ./holder/e2e ./internal/test/crashtest \
-	./internal/test/integration ./proxy
+	./internal/test/integration ./proxy ./admin/inspect ./testcluster
 
-# These have the test tools and the specification. "make test" omits them too.
+# These have the test tools, the specification and the checks of the repository. "make test" omits them too.
 TOOL_PACKAGES = ./docs/spec ./internal/chaos/... ./jepsen-like/... \
-	$(addprefix ./internal/test/,bubble polltest proctest)
+	$(addprefix ./internal/test/,bubble importrules mutants polltest proctest repo)
 
 # The race detector would only slow these packages down: they process files or histories, or test other
 # programs. The simulation takes six times as long with it, so only "make nightly" combines the two.
