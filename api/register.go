@@ -69,7 +69,7 @@ func (m unaryMethod) serve(
 	return response, err
 }
 
-// isCallersFault reports whether err is a rejection that the client would also get from an idle node.
+// isCallersFault reports whether err rejects a call as over its quota, invalid, forbidden or meant for another cluster.
 func isCallersFault(err error) bool {
 	if err == nil {
 		return false
