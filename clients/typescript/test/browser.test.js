@@ -55,7 +55,7 @@ test(
     await once(server.listen(0, '127.0.0.1'), 'listening');
     const origin = `http://127.0.0.1:${server.address().port}`;
     const profile = mkdtempSync(join(tmpdir(), 'leasenode-page-'));
-    const cluster = await Cluster.start('--web-origin', origin);
+    const cluster = await Cluster.start({ flags: ['--web-origin', origin] });
     ({ endpoints } = cluster);
     const flags = [
       '--headless',

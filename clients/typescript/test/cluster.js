@@ -40,8 +40,13 @@ export class Cluster {
   #portReservation; // a listener on the first port of the cluster's block
   #flags;
 
-  /** Starts three nodes with more flags, and waits until they serve. */
-  static async start(...flags) {
+  /**
+   * Starts three nodes with more `flags`, and waits until they serve.
+   *
+   * A `partitionable` cluster has `links`, which relay its Raft traffic through this event loop. On
+   * a busy machine, the loop cannot keep up with that and other work, so do not share such a cluster.
+   */
+  static async start({ flags = [], partitionable = false } = {}) {
     if (!existsSync(program)) {
       throw new Error(
         `there is no ${program}: run "make build" in the root of the repository, or set LEASENODE_PROGRAM`,
@@ -57,9 +62,21 @@ export class Cluster {
       peer: `127.0.0.1:${ports + 2 * k}`,
       api: `127.0.0.1:${ports + 2 * k + 1}`,
     }));
-    cluster.links = new Links(cluster.nodes, ports + 20);
+    if (partitionable) {
+      cluster.links = new Links(cluster.nodes, ports + 20);
+    }
     cluster.nodes.forEach((node) => cluster.run(node));
-    for (const endpoint of cluster.endpoints) {
+    try {
+      await cluster.#initialize();
+    } catch (cause) {
+      await cluster.#shutDown(); // or the nodes would keep this process running
+      throw new Error(`the cluster did not start; its logs are in ${cluster.#dir}`, { cause });
+    }
+    return cluster;
+  }
+
+  async #initialize() {
+    for (const endpoint of this.endpoints) {
       await eventually('the cluster is initialized', () =>
         fetch(`${endpoint}/v1/init`, { method: 'POST', body: '{}' })
           .then((r) => r.json())
@@ -69,8 +86,7 @@ export class Cluster {
           ),
       );
     }
-    await cluster.client({ timeoutMs: testTimeoutMs }).get('any');
-    return cluster;
+    await this.client({ timeoutMs: testTimeoutMs }).get('any');
   }
 
   /** Reserves a block of ports by listening on the first, like the Go package portblock. */
@@ -126,8 +142,7 @@ export class Cluster {
         node.api,
         '--cluster',
         this.nodes.map(({ id, peer }) => `${id}=${peer}`).join(','),
-        '--dial',
-        this.links.from(node),
+        ...(this.links ? ['--dial', this.links.from(node)] : []),
         ...this.#flags,
       ],
       { env: { ...env, LEASENODE_PARENT_PIPE_FD: '3' }, stdio: ['ignore', log, log, 'pipe'] },
@@ -161,10 +176,14 @@ export class Cluster {
   }
 
   async stop() {
-    await Promise.all(this.nodes.map((node) => this.kill(node)));
-    this.links.close();
-    this.#portReservation.close();
+    await this.#shutDown();
     rmSync(this.#dir, { recursive: true, force: true });
+  }
+
+  async #shutDown() {
+    await Promise.all(this.nodes.map((node) => this.kill(node)));
+    this.links?.close();
+    this.#portReservation.close();
   }
 }
 

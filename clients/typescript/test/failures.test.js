@@ -331,7 +331,9 @@ test('leases, waits and watches survive a leader crash and a hung node', async (
 
 // `alone` knows only the leader, which is then cut off from its peers. `everywhere` can reach the
 // new leader, so it takes over the key of `alone`, and keeps its own other lease.
-test('owner behind a partitioned leader stops before the next owner starts', async () => {
+test('owner behind a partitioned leader stops before the next owner starts', async (t) => {
+  const cluster = await Cluster.start({ partitionable: true });
+  t.after(() => cluster.stop());
   const leader = await cluster.leader();
   const alone = holderOf(new Client([`http://${leader.api}`], { fixedEndpoints: true }), {
     owner: 'alone',

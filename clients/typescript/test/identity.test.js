@@ -24,12 +24,12 @@ async function next(watch, flag) {
 // The subtests share two clusters and run in order: the second rolls `old` back, and the third
 // restores it into `other`.
 test('real clusters', async (t) => {
-  const [old, other] = await Promise.all([Cluster.start(), Cluster.start()]);
   const end = new AbortController();
-  t.after(() => {
-    end.abort();
-    return Promise.all([old.stop(), other.stop()]);
-  });
+  t.after(() => end.abort());
+  const old = await Cluster.start();
+  t.after(() => old.stop());
+  const other = await Cluster.start();
+  t.after(() => other.stop());
   const [oldId, otherId] = await Promise.all(
     [old, other].map(async (cluster) => {
       const client = cluster.client({ timeoutMs: testTimeoutMs });

@@ -67,23 +67,22 @@ test('holder acquires and renews at a round trip of 2.2 s', async (t) => {
 });
 
 test('errors point out a wrong scheme', async () => {
-  const get = (url, options) => new Client([url], { timeoutMs: 2000, ...options }).get('k');
-  const fetch = async () => new Response('', { status: 400 });
+  const get = (url, fetch) => new Client([url], { timeoutMs: 2000, fetch }).get('k');
+  // The real handshake happens beforehand, because it can take longer than the call may.
+  const handshakeError = await fetch(`https://${cluster.nodes[0].api}`).catch((error) => error);
+  const plaintextPort = () => Promise.reject(handshakeError);
+  const badRequest = async () => new Response('', { status: 400 });
   await Promise.all([
-    assert.rejects(get(`https://${cluster.nodes[0].api}`), /check the scheme/),
-    assert.rejects(get('http://n1', { fetch }), /may require TLS/),
-    assert.rejects(get('https://n1', { fetch }), ({ message }) => !message.includes('TLS')),
+    assert.rejects(get('https://n1', plaintextPort), /check the scheme/),
+    assert.rejects(get('http://n1', badRequest), /may require TLS/),
+    assert.rejects(get('https://n1', badRequest), ({ message }) => !message.includes('TLS')),
   ]);
 });
 
 const faults = {
-  frozen: (t, node) => {
-    node.process.kill('SIGSTOP');
-    t.after(() => node.process.kill('SIGCONT'));
-  },
-  partitioned: async (t, node) => {
-    cluster.links.cut(node);
-    t.after(() => cluster.links.heal());
+  frozen: (node) => node.process.kill('SIGSTOP'),
+  partitioned: async (node, links) => {
+    links.cut(node);
     await eventually(
       'it has no leader',
       async () => !(await (await fetch(`http://${node.api}/v1/status`)).json()).leader,
@@ -95,6 +94,8 @@ const faults = {
 // connections to the leader, so the acquire succeeds only if the client opens one.
 for (const [fault, inject] of Object.entries(faults)) {
   test(`behind a load balancer, a client leaves a ${fault} follower`, async (t) => {
+    const cluster = await Cluster.start({ partitionable: fault === 'partitioned' });
+    t.after(() => cluster.stop());
     const leader = await cluster.leader();
     const follower = cluster.nodes.find((node) => node !== leader);
     const balancer = await startProxy(t, follower);
@@ -106,7 +107,7 @@ for (const [fault, inject] of Object.entries(faults)) {
         ),
       );
     await fillPool();
-    await inject(t, follower);
+    await inject(follower, cluster.links);
     if (fault === 'partitioned') {
       await fillPool(); // idle connections may have expired meanwhile
     }
