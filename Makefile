@@ -110,7 +110,9 @@ test-race: test-binaries ## run the short tests and cluster suites with the race
 # Without npm, the tests of the TypeScript client and examples/node skip themselves, which fails under STRICT=1.
 NPM_TARGETS = $(if $(shell command -v npm),typescript node-example)
 
+# A running cluster uses CPU even while its test waits, so more packages at once would starve the tests.
 .PHONY: test-slow
+test-slow: PARALLEL_PACKAGES = -p $(CPUS)
 test-slow: STRICT = 1
 test-slow: TESTRUN_FLAGS = -resume $(TEST_BIN)/skipped-by-test -resume $(TEST_BIN)/skipped-by-test-race
 test-slow: test-binaries $(NPM_TARGETS) ## run the tests that the last "make test test-race STRICT=1" skipped
