@@ -310,9 +310,8 @@ spec: ## check the specification in docs/spec; needs z3, spin and gcc
 .PHONY: nightly
 nightly: ## run everything that takes too long for CI; takes hours
 	$(MAKE) --keep-going STRICT= GOFLAGS="$(GOFLAGS) -count=1" MODULES="$(ALL_MODULES)" LINT_MODULES="$(ALL_MODULES)" \
-		COVERAGE=1 PACKAGES=./jepsen-like/internal/sim \
-		lint typescript test-long test-modules test-compat test-kubernetes test-systemd test-race simulate fuzz chaos-all test-release
-	$(MAKE) test-flood TIME=20s
+		COVERAGE=1 PACKAGES=./jepsen-like/internal/sim TIME=$(TIME) \
+		lint typescript test-long test-modules test-compat test-kubernetes test-systemd test-race simulate fuzz chaos-all test-release test-flood
 
 # Without the race detector, these tests explore more cases in the same time.
 .PHONY: test-long
