@@ -75,7 +75,7 @@ type Consensus interface {
 	// ConfirmLeadership verifies that this node was the leader after the call began, which makes a
 	// subsequent read linearizable. Otherwise it returns [lease.ErrUnavailable].
 	ConfirmLeadership(ctx context.Context) error
-	// CountRequest reports a request that costs CPU time without reaching Raft, so that an overload which it causes
+	// CountRequest reports a request that bypasses Raft or is rejected, so that an overload which it causes
 	// is not blamed on renewals. It does not block.
 	CountRequest(ctx context.Context)
 	// Reading returns the current time on the cluster clock, including the time that has passed since the last

@@ -106,6 +106,11 @@ func TestCallBudgetRejectsLargestFlowFirst(t *testing.T) {
 				t.Errorf("%d calls are in progress, and %d were rejected, want 40 to 160 and the rest of 300",
 					admitted, n.rejected.Load())
 			}
+			otherLoad := 300 - admitted
+			if name == "renew" {
+				otherLoad = 0 // rejected renewals must not hide an overload by renewals
+			}
+			n.locked(func() { require.Len(t, n.counted, otherLoad) })
 			if n.start("noisy", 1, call) != 0 {
 				t.Error("another replica got more memory")
 			}
