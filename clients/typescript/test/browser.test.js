@@ -37,7 +37,7 @@ const page = (endpoints) => `<!doctype html><title>test</title><script type=modu
 test(
   'browser page holds and watches a key',
   { skip: browser ? false : 'Chromium is not installed' },
-  async () => {
+  async (t) => {
     let endpoints;
     const server = createServer();
     const posted = new Promise((resolve) => {
@@ -53,10 +53,11 @@ test(
       });
     });
     await once(server.listen(0, '127.0.0.1'), 'listening');
+    t.after(() => server.close().closeAllConnections());
     const origin = `http://127.0.0.1:${server.address().port}`;
-    const profile = mkdtempSync(join(tmpdir(), 'leasenode-page-'));
     const cluster = await Cluster.start({ flags: ['--web-origin', origin] });
     ({ endpoints } = cluster);
+    const profile = mkdtempSync(join(tmpdir(), 'leasenode-page-'));
     const flags = [
       '--headless',
       '--remote-debugging-port=0',
@@ -82,8 +83,6 @@ test(
         await once(running, 'exit');
       }
       await cluster.stop();
-      server.closeAllConnections();
-      server.close();
       // The browser's children may still write. Unlike rmSync, rm lists the directory again when it retries.
       await rm(profile, { recursive: true, force: true, maxRetries: 10 });
     }

@@ -340,6 +340,7 @@ test('owner behind a partitioned leader stops before the next owner starts', asy
     ttlMs: 5000,
   });
   const everywhere = holderOf(cluster.client(), { owner: 'everywhere', ttlMs: 30_000 });
+  t.after(() => [alone, everywhere].forEach((holder) => holder.close()));
   const first = await alone.waitFor('partition');
   const other = await everywhere.acquire('partition/other');
   cluster.links.cut(leader);
