@@ -126,11 +126,14 @@ func TestJWTExpiryStopsOnlyClientsThatDoNotRotate(t *testing.T) {
 	issuer := issuertest.Start(t)
 	c := startWithIssuer(t, issuer, 3)
 	worker := c.withToken(client.WithTokenFile(issuer.Project("client", lifetime)))
-	h, err := holder.New(worker, holder.Config{Owner: "a", TTL: 2 * lifetime, OnChange: func(change holder.Change) {
+	// The lease outlasts a stall of 8 s, but not the test, if renewals end with the first token.
+	config := holder.Config{Owner: "a", TTL: 3 * lifetime, RenewInterval: time.Second}
+	config.OnChange = func(change holder.Change) {
 		if change.State == holder.StateFenced || change.State == holder.StateLost {
 			t.Errorf("the holder has stopped: %+v", change)
 		}
-	}})
+	}
+	h, err := holder.New(worker, config)
 	require.NoError(t, err)
 	defer h.Close()
 	ctx := c.within(time.Minute)
