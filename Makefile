@@ -307,6 +307,7 @@ spec: ## check the specification in docs/spec; needs z3, spin and gcc
 
 ##@ Search for rare failures
 
+# Passing TIME overrides the shorter default of test-flood.
 .PHONY: nightly
 nightly: ## run everything that takes too long for CI; takes hours
 	$(MAKE) --keep-going STRICT= GOFLAGS="$(GOFLAGS) -count=1" MODULES="$(ALL_MODULES)" LINT_MODULES="$(ALL_MODULES)" \
