@@ -94,7 +94,7 @@ func (g clusterGuard) identify(
 	handle grpc.UnaryHandler,
 ) (any, error) {
 	response, err := handle(ctx, req)
-	_ = grpc.SetHeader(ctx, g.header()) // fails only if the client is gone
+	_ = grpc.SetHeader(ctx, g.header()) // fails only if the client is gone, or after callstream.RelayPark
 	return response, err
 }
 

@@ -57,17 +57,22 @@ rules: [{identities: [noisy, quiet, loud], permissions: [hold], keys: ["k*"]}]
 		f.access = access.NewControl(policy)
 		f.wait = func(ctx context.Context, _ protocol.Poll) (lease.Result, error) {
 			n.begun <- struct{}{}
-			select {
-			case <-n.park:
-				flow.Park(ctx)
-			case <-ctx.Done():
-			}
-			<-ctx.Done()
-			return lease.Result{}, ctx.Err()
+			return parkOnSignal(ctx, n.park)
 		}
 	})
 	n.proposalGate = blockProposals(n.testNode)
 	return n
+}
+
+// parkOnSignal serves a poll that never gets its key.
+func parkOnSignal(ctx context.Context, park <-chan struct{}) (lease.Result, error) {
+	select {
+	case <-park:
+		flow.Park(ctx)
+	case <-ctx.Done():
+	}
+	<-ctx.Done()
+	return lease.Result{}, ctx.Err()
 }
 
 // onBothPorts runs test against the API port, and then against the peer port, where the test's clients act as followers
@@ -130,7 +135,7 @@ func TestFloodDelaysOnlyItsOwnFlow(t *testing.T) {
 		if got := n.start("noisy", 600, acquireCall) + n.start("noisy", 600, acquireCall); got != 1000 {
 			t.Errorf("two replicas have %d calls in progress, want 1000", got)
 		}
-		require.Equal(t, map[string]int{"calls": 200}, n.throttled())
+		require.Equal(t, map[string]int{"calls": 200}, n.throttled(t))
 		if n.start("quiet", 300, acquireCall) != 300 {
 			t.Error("another identity has to wait")
 		}
@@ -151,9 +156,33 @@ func TestPollHoldsSlotUntilParked(t *testing.T) {
 		if got := len(n.begun); got != 1001 {
 			t.Errorf("%d polls have begun after one was parked, want 1001", got)
 		}
-		require.Equal(t, map[string]int{"polls": 9}, n.throttled())
+		require.Equal(t, map[string]int{"polls": 9}, n.throttled(t))
 		if n.start("noisy", 1, renewCall) != 1 {
 			t.Error("a renewal waits for polls")
+		}
+	})
+}
+
+// Excess polls must wait on the follower, because the leader cannot pace what it reads from there.
+func TestForwardedPollHoldsFollowersSlotUntilParked(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		leader, follower := startPairInBubble(t)
+		park := make(chan struct{})
+		leader.locked(func() {
+			leader.wait = func(ctx context.Context, _ protocol.Poll) (lease.Result, error) {
+				return parkOnSignal(ctx, park)
+			}
+		})
+		large := paddedAcquire(4000) // 31 fit
+		large.RequestId = "r"
+		large.WaitMs = 100
+		for range 40 {
+			go func() { _, _ = follower.leases.Acquire(t.Context(), large) }()
+		}
+		for _, queued := range []int{9, 8} {
+			require.Equal(t, map[string]int{"polls": queued}, follower.throttled(t))
+			require.Empty(t, leader.throttled(t))
+			park <- struct{}{}
 		}
 	})
 }
@@ -210,11 +239,11 @@ func TestLargeAcquiresTakeMoreSlots(t *testing.T) {
 }
 
 // throttled returns the limits for which calls are waiting, with the number of calls.
-func (n *bubbleNode) throttled() map[string]int {
-	n.t.Helper()
+func (n *testNode) throttled(t *testing.T) map[string]int {
+	t.Helper()
 	synctest.Wait()
 	families, err := n.registry.Gather()
-	require.NoError(n.t, err)
+	require.NoError(t, err)
 	waiting := map[string]int{}
 	for _, family := range families {
 		for _, m := range family.GetMetric() {

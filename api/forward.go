@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/api/leasepb"
-	"github.com/leasenode/leasenode/internal/base/flow"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -29,10 +28,6 @@ func forward[Request, Response any](
 			c.operation, s.node.ID, leader.id, lease.ErrUnavailable, err)
 	}
 
-	// A client may have only so many calls in progress, but an acquire stops counting once it merely waits for
-	// its key. Only the leader knows when that is. So Park stops counting the acquire on this node now, and the
-	// leader applies its own limit. Park does nothing for other calls.
-	flow.Park(ctx)
 	ctx, cancel := reserveReplyTime(ctx)
 	defer cancel()
 

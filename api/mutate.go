@@ -6,6 +6,7 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/protocol"
+	"github.com/leasenode/leasenode/internal/rpc/callstream"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -30,10 +31,13 @@ func (s *leaseServer) Acquire(ctx context.Context, req *leasepb.AcquireRequest) 
 		remote:    leasepb.LeaseServiceClient.Acquire,
 		local: func(ctx context.Context) (*leasepb.Result, error) {
 			poll := s.node.withQuotas(ctx, poll)
-			if poll.Wait > 0 {
-				return s.resultToProto(s.node.Backend().Wait(ctx, poll))
+			if poll.Wait == 0 {
+				return s.propose(ctx, poll.Mutation)
 			}
-			return s.propose(ctx, poll.Mutation)
+			if s.mode == localOnly { // not for clients, which need the cluster ID in the header
+				ctx = callstream.RelayPark(ctx)
+			}
+			return s.resultToProto(s.node.Backend().Wait(ctx, poll))
 		},
 	})
 }

@@ -98,13 +98,13 @@ func TestCallStreamDropsCallsThatExpireInQueue(t *testing.T) {
 			require.NoError(t, stream.Send(&streampb.CallBatch{Calls: slices.Repeat([]*streampb.Call{call}, count)}))
 			synctest.Wait()
 		}
-		require.Equal(t, map[string]int{"call_stream": 1}, n.throttled()) // one stream has waiting calls
+		require.Equal(t, map[string]int{"call_stream": 1}, n.throttled(t)) // one stream has waiting calls
 		for replies := 0; replies < 1010; {
 			batch, err := stream.Recv()
 			require.NoError(t, err)
 			replies += len(batch.GetReplies())
 		}
-		require.Empty(t, n.throttled())
+		require.Empty(t, n.throttled(t))
 		if len(n.proposed) != 1000 {
 			t.Errorf("%d calls were proposed, want those that had a slot in time", len(n.proposed))
 		}

@@ -69,7 +69,7 @@ func TestUnreadPagesStayWithinTheBudget(t *testing.T) {
 		assert.LessOrEqual(t, used, float64(budget), "pending bytes")
 		assert.GreaterOrEqual(t, used, float64(budget/2), "pending bytes")
 		assert.LessOrEqual(t, built.Load(), int64(budget/pageBytes), "pages built")
-		require.Positive(t, n.throttled()["send_budget"])
+		require.Positive(t, n.throttled(t)["send_budget"])
 
 		// A client that reads its pages is still served.
 		client, _ := n.client()

@@ -224,7 +224,7 @@ func TestBatchWaitsOnlyForItsOwnClient(t *testing.T) {
 		if got := proposed(); got != 2*lease.MaxBatchRenew {
 			t.Errorf("%d renewals were proposed, want the third batch to wait", got)
 		}
-		require.Equal(t, map[string]int{"response_budget": 1}, n.throttled())
+		require.Equal(t, map[string]int{"response_budget": 1}, n.throttled(t))
 
 		// The batch of another client proceeds immediately.
 		other, _ := n.client()
@@ -240,7 +240,7 @@ func TestBatchWaitsOnlyForItsOwnClient(t *testing.T) {
 		if got := proposed(); got != 4*lease.MaxBatchRenew { // including the other client's batch
 			t.Errorf("%d renewals were proposed, want the third batch to proceed after a read", got)
 		}
-		require.Empty(t, n.throttled())
+		require.Empty(t, n.throttled(t))
 
 		// The client reads nothing more. Its next batch is rejected after 2 s, and any later one immediately.
 		for _, wait := range []time.Duration{2 * time.Second, 0} {

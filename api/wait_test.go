@@ -11,11 +11,29 @@ import (
 
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/base/flow"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/lease"
 )
+
+func TestParkedPollReturnsClusterID(t *testing.T) {
+	leader, follower := startPair(t)
+	leader.locked(func() {
+		leader.wait = func(ctx context.Context, _ protocol.Poll) (lease.Result, error) {
+			flow.Park(ctx)
+			return lease.Result{}, nil
+		}
+	})
+	poll := &leasepb.AcquireRequest{Key: "k", Owner: "o", TtlMs: 4000, RequestId: "r", WaitMs: 900}
+	for _, n := range []*testNode{leader, follower} {
+		var header metadata.MD
+		_, err := n.leases.Acquire(testContext(t), poll, grpc.Header(&header))
+		require.NoError(t, err)
+		require.Equal(t, n.ClusterID(), wire.ClusterIDOf(header), n.id)
+	}
+}
 
 // Forwarding preserves the wait of a poll and the successor of a release.
 func TestWaitsAreForwarded(t *testing.T) {

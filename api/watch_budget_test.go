@@ -371,6 +371,6 @@ func TestWatchEncodingIsLimited(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		require.Len(t, building, 16)
-		require.Equal(t, map[string]int{"watch_encoding": 4}, n.throttled())
+		require.Equal(t, map[string]int{"watch_encoding": 4}, n.throttled(t))
 	})
 }

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/leasenode/leasenode/internal/base/flow"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 )
 
@@ -31,7 +32,7 @@ const streamWindow = 1 << 20
 //   - reject requests over [wire.MaxRequestBytes] before sending
 //   - mark the errors of unsent requests with [wire.Unsent], without which a failed mutation has an
 //     unknown outcome
-//   - implement [ClusterOption]
+//   - implement [ClusterOption] and the caller's side of [RelayPark]
 func DialOptions() []grpc.DialOption {
 	return []grpc.DialOption{
 		grpc.WithStatsHandler(deliveryTracker{}),
@@ -108,7 +109,7 @@ func rejectsHeaders(httpStatus int) bool {
 	}
 }
 
-// deliveryTracker is a [stats.Handler] that updates the [delivery] of each call.
+// deliveryTracker is a [stats.Handler] that follows how far each call has got.
 type deliveryTracker struct{}
 
 func (deliveryTracker) TagRPC(ctx context.Context, _ *stats.RPCTagInfo) context.Context { return ctx }
@@ -119,6 +120,8 @@ func (deliveryTracker) HandleRPC(ctx context.Context, event stats.RPCStats) {
 		if d, ok := ctx.Value(deliveryKey{}).(*delivery); ok {
 			d.started.Store(true)
 		}
+	case *stats.InHeader:
+		flow.Park(ctx) // see [RelayPark]
 	}
 }
 

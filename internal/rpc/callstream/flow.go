@@ -39,3 +39,13 @@ func ReceivedFlow(ctx context.Context) string {
 	}
 	return ""
 }
+
+// RelayPark returns a context for an incoming unary call, for which [flow.Park] also parks the call on the node that
+// has forwarded it. Until then, the call counts against its flow's limit there, so a flood queues on the followers
+// and not on the leader. The signal is an early, empty response header.
+func RelayPark(ctx context.Context) context.Context {
+	return flow.OnPark(ctx, func() {
+		flow.Park(ctx)
+		_ = grpc.SendHeader(ctx, nil) // does not block; fails if the header is already sent or the caller is gone
+	})
+}
