@@ -89,15 +89,9 @@ func TestFloodFencesNoOtherIdentity(t *testing.T) {
 		const quotas = "quotas: [{identities: [flooder], requests_per_second: 10, burst: 2000}]"
 		testFlood(t, flood{kind: "history", callsMiB: 128, duration: *floodTime, ttl: victimTTL, quotas: quotas})
 	})
-	// The default budget admits far more waiting acquires, which take several seconds to build up. With so many
-	// stacks to scan, a garbage collection can stall a node that has half a core for longer than a TTL of 3 s allows.
+	// The default budget admits far more waiting acquires, which take several seconds to build up.
 	t.Run("backlog", func(t *testing.T) {
-		testFlood(t, flood{
-			kind:     "wait",
-			callsMiB: 1024,
-			duration: max(*floodTime, 10*time.Second),
-			ttl:      5 * time.Second,
-		})
+		testFlood(t, flood{kind: "wait", callsMiB: 1024, duration: max(*floodTime, 10*time.Second), ttl: victimTTL})
 	})
 }
 
