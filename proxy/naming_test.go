@@ -98,9 +98,9 @@ func TestResponseCreatesNoName(t *testing.T) {
 
 func TestNamingOfAServiceCannotChange(t *testing.T) {
 	plain, hashed := []string{"/t/{key}/"}, []string{"/t/{secret}/"}
-	for _, keys := range [][2][]string{{plain, hashed}, {hashed, plain}, {plain, {"main"}}, {{"main"}, {"other"}}} {
+	for _, keys := range [][2][]string{{plain, hashed}, {hashed, plain}, {plain, {"main"}}} {
 		simulate(t, func(s *service) {
-			s.config.Keys = keys[0]
+			s.config.Keys, s.config.Keyless = keys[0], nil
 			a := s.start()
 			s.config.Keys = keys[1]
 			requireRefusal := func() {

@@ -348,7 +348,7 @@ func TestDatabaseOfAFixedKeyFailsOver(t *testing.T) {
 	require.Equal(t, "200 ab", standby.get(standby.url+"/notes?b"))
 	require.Nil(t, standby.database.Load())
 
-	require.Equal(t, "k", s.exec("k", `printf %s "$LEASENODE_KEY"`).stdout, "a command must get the key before a standby")
+	require.Equal(t, "main", s.exec("main", `printf %s "$LEASENODE_KEY"`).stdout, "a command must get the key before a standby")
 	leader.terminate(t)
 	require.Equal(t, "200 ab", standby.awaitNotes())
 }

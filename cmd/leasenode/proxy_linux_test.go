@@ -103,8 +103,8 @@ func launchProxyIn(t *testing.T, cluster *testcluster.Cluster, tempDir string, f
 	return p
 }
 
-// fixedKeyFlag gives every request the key k, in place of the default patterns.
-const fixedKeyFlag = "--key=k"
+// fixedKeyFlag gives every request the key main, in place of the default patterns.
+const fixedKeyFlag = "--key=main"
 
 func (p *proxied) awaitReady() {
 	p.await("the proxy is ready", func() bool { return p.get(p.metrics+"/readyz") == "200 ok\n" })

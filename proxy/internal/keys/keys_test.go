@@ -195,6 +195,7 @@ func TestRequestLineCannotBeInjected(t *testing.T) {
 func TestParseRejectsInvalidPatterns(t *testing.T) {
 	for _, pattern := range []string{
 		"", "/t/", "/t{key}", "/*/{key}", "/{key}/x", "?{key}", "Cookie: {key}", "A B: {key}", "{key}/x",
+		"tenant", "Main",
 		"X-Tenant", "x-tenant", "X-Tenant:", "X-Tenant: key", "{tenant}", "{key", "key}", "?room=", "key.example.com", "t/key",
 	} {
 		_, err := keys.Parse(keys.Config{Keys: []string{pattern}})

@@ -13,6 +13,9 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+// fixedKey is the only key that needs no pattern. If any word were one, so would be a mistyped pattern, such as "tenant".
+const fixedKey = "main"
+
 // Config holds the values of --key, --keyless and --callback.
 type Config struct {
 	Keys, Keyless []string
@@ -56,9 +59,9 @@ func matchesEverything(pattern string) bool {
 func (rules *Rules) add(text string) error {
 	before, after, found := strings.Cut(text, rules.placeholder)
 	switch p := (keyPattern{before, after}); {
-	case isFixedKey(text) && len(rules.patterns) > 1:
+	case text == fixedKey && len(rules.patterns) > 1:
 		return invalidKey(text, "the only --key, because a fixed key applies to every request")
-	case isFixedKey(text):
+	case text == fixedKey:
 		rules.fixed = text
 	case rules.Secret() && strings.Contains(text, namePlaceholder):
 		return invalidKey(text, "only {secret} in all patterns, or only {key}, because a tenant has one name")
@@ -85,15 +88,10 @@ func (rules *Rules) add(text string) error {
 	return nil
 }
 
-// isFixedKey allows so few characters that a mistyped pattern, such as "x-tenant" or "key.example.com", is not one.
-func isFixedKey(text string) bool {
-	return text != "" && len(text) <= maxBytes && strings.Trim(text, "abcdefghijklmnopqrstuvwxyz0123456789") == ""
-}
-
 func invalidPattern(text string) error {
 	return invalidKey(text, "'/PREFIX/{key}/', 'HEADER: {key}', '?PARAMETER={key}' or '{key}.DOMAIN'; "+
 		"or have {secret} instead, as in 'Authorization: {secret}' and 'Cookie: NAME={secret}'; "+
-		"or be a fixed key of up to 200 lowercase letters and digits")
+		"or be main, which sends all requests to one leader")
 }
 
 func invalidKey(text, limit string) error {
