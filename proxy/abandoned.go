@@ -77,7 +77,7 @@ func (c *upstreamConn) Close() error {
 }
 
 // awaitResponse waits for the first byte of the response, records it as a sign of life, and closes the
-// connection. It gives up when the application is gone, so that [application.stop] can wait for it.
+// connection. It gives up when the application is gone, so that [application.run] can wait for it.
 func (c *upstreamConn) awaitResponse() {
 	defer c.app.abandonedSlots.release()
 	defer c.Conn.Close()

@@ -8,9 +8,12 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/leasenode/leasenode/internal/base/httponce"
+	"github.com/leasenode/leasenode/proxy/internal/core"
 )
 
 var errExited = errors.New("the application has exited")
@@ -24,105 +27,120 @@ const (
 	speaksGRPC
 )
 
-// application runs the command, if there is one, and sends the health checks and callbacks. It is safe for concurrent
-// use.
+// application is one run of the application, which begins with the proxy or with a grant; see leader.go. It runs the
+// command, if there is one, checks its health, and learns when it has exited. It is safe for concurrent use.
 type application struct {
+	// These belong to the proxy, and outlive the run.
 	*Config
+	state *state
+	tasks *sync.WaitGroup
 
-	// present is canceled when the command exits. Without a command, stop cancels it. Nothing is sent to the
-	// application after that.
+	address string // where it listens
+
+	// wanted ends when the application is told to stop, or is gone. Its health is checked until then.
+	wanted    context.Context
+	terminate context.CancelFunc // cancels wanted, which sends the command SIGTERM
+	killed    context.Context
+	kill      context.CancelCauseFunc // cancels killed, which sends the command SIGKILL
+	// present ends when the command has exited or, without a command, with wanted. Nothing is sent to the application
+	// after that.
 	present  context.Context
-	markGone context.CancelFunc // cancels instances, and then present
-	// instances is the parent of each instance's context. It ends first, so that whoever sees the exit also finds the
-	// instance ended.
-	instances context.Context
+	markGone context.CancelFunc // cancels servers, and then present
+	// servers is the parent of each server's context. It ends first, so that whoever sees the exit also finds the
+	// server ended.
+	servers context.Context
 
-	// upstream sends requests to whichever process listens at [Config.Upstream]. Each instance has its own
-	// upstream too, which refuses to connect after a restart.
+	// upstream sends requests to whichever process listens at address. Each server has its own upstream too, which
+	// refuses to connect after a restart.
 	upstream      *upstream
-	knownProtocol atomic.Int32 // see [application.protocol]
-
-	vitals *vitals      // its signs of life
-	server *serverWatch // learns when the process that listens on the port exits
+	knownProtocol atomic.Int32              // see [application.protocol]
+	server        atomic.Pointer[appServer] // the latest; nil until a health check has passed
+	vitals        *vitals                   // its signs of life
 
 	// When a client gives up on a request, the proxy keeps listening for the application's response, which is a sign of
 	// life. abandonedSlots limits the connections that stay open for that; see [upstreamConn].
 	abandonedSlots semaphore
 
-	running    *runningCommand // nil without a command
-	commandErr error           // the command's result; set before present is canceled
+	commandErr error       // the command's result; set before present ends
+	exited     atomic.Bool // both the command and its server are known to have exited
+
+	mu            sync.Mutex
+	monitor       core.Monitor
+	missing       startError // what the start is waiting for; zero once it is complete
+	nextWarningAt time.Duration
 }
 
-// runningCommand signals the command.
-type runningCommand struct {
-	terminate func() // sends SIGTERM
-	kill      func(reason error)
+// startApplication begins a run, and makes it the proxy's latest. It fails if the command's port is taken.
+func (p *proxy) startApplication(grant Grant) (*application, error) {
+	address, err := p.freeUpstream()
+	if err != nil {
+		return nil, err
+	}
+	a := p.newApplication(address)
+	p.app.Store(a)
+	p.tasks.Go(func() { a.run(grant) })
+	return a, nil
 }
 
-// startApplication runs the command, if there is one. The caller must call stop.
-func startApplication(c *Config, maxAbandoned int) *application {
-	a := &application{Config: c, vitals: newVitals(), abandonedSlots: make(semaphore, maxAbandoned)}
-	a.server = &serverWatch{Config: c, dial: a.dial}
+func (p *proxy) newApplication(address string) *application {
+	a := &application{
+		Config:         p.Config,
+		state:          p.state,
+		tasks:          &p.tasks,
+		address:        address,
+		vitals:         newVitals(),
+		abandonedSlots: make(semaphore, p.limits.Abandoned),
+		monitor:        core.NewMonitor(p.HangTimeout),
+		missing:        startError{hint: hintNoResponse},
+		nextWarningAt:  p.now() + startupTime,
+	}
 	a.upstream = newUpstream(a.dial)
 	present, endPresent := context.WithCancel(context.Background())
-	instances, endInstances := context.WithCancelCause(context.Background())
-	a.present, a.instances = present, instances
+	servers, endServers := context.WithCancelCause(context.Background())
+	a.present, a.servers = present, servers
 	a.markGone = func() {
-		endInstances(errExited)
+		endServers(errExited)
 		endPresent()
 	}
-	if c.Command != nil {
-		a.running = a.startCommand()
-	}
+	a.wanted, a.terminate = context.WithCancel(present)
+	a.killed, a.kill = context.WithCancelCause(context.Background())
 	return a
 }
 
-// startCommand runs [Config.Command], which signals the process when one of the contexts in its argument ends.
-func (a *application) startCommand() *runningCommand {
-	_, port, _ := net.SplitHostPort(a.Upstream)
-	terminateCtx, terminate := context.WithCancel(context.Background())
-	killCtx, kill := context.WithCancelCause(context.Background())
-	go a.supervise(Process{Port: port, Terminate: terminateCtx, Kill: killCtx})
-	return &runningCommand{terminate: terminate, kill: kill}
+// run returns when the application is gone.
+func (a *application) run(grant Grant) {
+	var checks sync.WaitGroup
+	checks.Go(func() { a.checkLoop(a.wanted) })
+	if a.Command != nil {
+		a.commandErr = a.Command(Process{Port: a.port(), Terminate: a.wanted, Kill: a.killed, Grant: grant})
+		a.confirmExit()
+	} else {
+		<-a.wanted.Done()
+	}
+	a.markGone()
+	checks.Wait()
+	a.awaitAbandoned()
+	a.upstream.closeIdleConnections()
 }
 
-// supervise runs the command until it exits.
-func (a *application) supervise(process Process) {
-	defer a.markGone()
-	a.commandErr = a.Command(process)
-	a.server.confirmExit()
+func (a *application) port() string {
+	_, port, _ := net.SplitHostPort(a.address)
+	return port
 }
 
 func (a *application) isGone() bool { return a.present.Err() != nil }
+
+// awaitExit reports whether the application is gone within d.
+func (a *application) awaitExit(d time.Duration) bool { return !await(a.present, time.After(d)) }
 
 func (a *application) protocol() protocol { return protocol(a.knownProtocol.Load()) }
 
 func (a *application) setProtocol(p protocol) { a.knownProtocol.Store(int32(p)) }
 
-// stop terminates the command, and returns its error when it has exited, however long that takes.
-func (a *application) stop() error {
-	defer a.upstream.closeIdleConnections()
-	if a.running != nil {
-		a.running.terminate()
-		<-a.present.Done()
-	} else {
-		a.markGone()
-	}
-	a.awaitAbandoned()
-	return a.commandErr
-}
-
-// kill kills the command, if there is one.
-func (a *application) kill(reason error) {
-	if a.running != nil {
-		a.running.kill(reason)
-	}
-}
-
 // isExposed reports whether the application, which the proxy reaches at a loopback address, is known to listen on
 // other addresses too. Clients could then bypass the proxy.
 func (a *application) isExposed() bool {
-	address, err := netip.ParseAddrPort(a.Upstream)
+	address, err := netip.ParseAddrPort(a.address)
 	if err != nil || !address.Addr().IsLoopback() {
 		return false
 	}
@@ -133,7 +151,7 @@ func (a *application) isExposed() bool {
 
 // newRequest builds a health check or a callback.
 func (a *application) newRequest(method, path string) *http.Request {
-	r, _ := http.NewRequest(method, "http://"+a.Upstream+path, nil) // both were validated
+	r, _ := http.NewRequest(method, "http://"+a.address+path, nil) // both were validated
 	r.Header.Set("User-Agent", "leasenode-proxy")
 	return r
 }

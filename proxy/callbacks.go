@@ -43,7 +43,7 @@ func (inst *instance) callStart(ctx context.Context, l *holder.Lease, t *tenant)
 	// If the application crashes now, the keys in this set go into quarantine: no replica serves them for a while.
 	inst.starting.Store(t, nil)
 	defer inst.starting.Delete(t)
-	err := inst.sendCallback("start", t, inst.upstream)
+	err := inst.sendCallback("start", t, inst.server.upstream)
 	if errors.Is(err, httponce.ErrMaybeExecuted) {
 		// The connection broke. The application may have started the key, or crashed on it.
 		inst.callStop(t)
@@ -75,9 +75,9 @@ func (inst *instance) ensureQuarantined(ctx context.Context, t *tenant) {
 // as after a fence, and the key moves.
 func (inst *instance) callStop(t *tenant) {
 	backoff := minStopBackoff
-	giveUpAt := inst.now() + inst.TTL/5*4
+	giveUpAt := inst.now() + inst.TTL - inst.margin()
 	for !inst.ended() {
-		err := inst.attemptStop(t, inst.upstream) // reaches only the process that has started the key
+		err := inst.attemptStop(t, inst.server.upstream) // reaches only the process that has started the key
 		if err == nil {
 			return
 		}
@@ -102,8 +102,8 @@ func (inst *instance) callStop(t *tenant) {
 // the old process still uses the key. That is safe, because the key is abandoned, so no release follows.
 func (inst *instance) callStopAfterEnd(t *tenant, backoff time.Duration) {
 	// Before each attempt, wait until the application is healthy again. Give up if it is gone.
-	for inst.app.vitals.awaitHealthy(inst.app.present) {
-		if err := inst.attemptStop(t, inst.app.upstream); err == nil {
+	for inst.server.app.vitals.awaitHealthy(inst.server.app.present) {
+		if err := inst.attemptStop(t, inst.server.app.upstream); err == nil {
 			return
 		}
 		retired := inst.awaitRetry(backoff)
@@ -119,7 +119,7 @@ func (inst *instance) attemptStop(t *tenant, via *upstream) error {
 	inst.stopSlots.acquire()
 	err := inst.sendCallback("stop", t, via)
 	inst.stopSlots.release()
-	if err == nil || inst.app.isGone() {
+	if err == nil || inst.server.app.isGone() {
 		return nil
 	}
 	inst.Log.Warn("key is not released until its stop callback succeeds", "key", inst.leaseKey(t.key), "error", err)
@@ -130,7 +130,7 @@ func (inst *instance) attemptStop(t *tenant, via *upstream) error {
 func (inst *instance) awaitRetry(backoff time.Duration) (retired bool) {
 	select {
 	case <-time.After(backoff):
-	case <-inst.app.present.Done():
+	case <-inst.server.app.present.Done():
 	case <-inst.retirement.done:
 		return true
 	}
@@ -139,9 +139,9 @@ func (inst *instance) awaitRetry(backoff time.Duration) (retired bool) {
 
 // sendCallback sends one callback for the event "start" or "stop". It returns nil for a 2xx response.
 func (inst *instance) sendCallback(event string, t *tenant, via *upstream) error {
-	r := inst.app.newRequest(http.MethodPost, inst.Callback)
-	if inst.app.protocol() == speaksGRPC {
-		r = inst.app.grpcRequest(inst.Callback)
+	r := inst.server.app.newRequest(http.MethodPost, inst.Callback)
+	if inst.server.app.protocol() == speaksGRPC {
+		r = inst.server.app.grpcRequest(inst.Callback)
 	}
 	maps.Copy(r.Header, t.header)
 	r.Header.Set(eventHeader, event)
@@ -152,7 +152,7 @@ func (inst *instance) sendCallback(event string, t *tenant, via *upstream) error
 	defer slow.Stop()
 
 	began := inst.now()
-	status, err := inst.app.send(inst.app.present, via, r)
+	status, err := inst.server.app.send(inst.server.app.present, via, r)
 	if duration := inst.now() - began; duration >= slowCallback {
 		inst.Log.Warn("slow callback has ended",
 			"key", inst.leaseKey(t.key), "event", event, "duration", duration.Round(time.Millisecond))

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"errors"
 	"net/http"
 	"slices"
@@ -44,7 +45,8 @@ var failureRules = []failureRule{
 	{"database_unavailable", is(tenantdb.ErrLaterEpoch), unavailable(tenantdb.ErrLaterEpoch.Error())},
 	{"database_unavailable", is(tenantdb.ErrMissingStore), unavailable(tenantdb.ErrMissingStore.Error())},
 	{"database_unavailable", is(errNoDatabase), unavailable(errNoDatabase.Error() + seeLog)},
-	{"start_failed", is(errStartFailed), unavailable(errStartFailed.Error())},
+	{"start_failed", is(errStartFailed), describeStart},
+	{"starting", hasType[startError], describeStart},
 	{"quarantined", is(errQuarantined), unavailable(errQuarantined.Error())},
 	{"no_owner", is(errOtherKeys), unavailable(errOtherKeys.Error())},
 	{"application_unavailable", is(errUnreachable), unavailable(errUnreachable.Error())},
@@ -85,6 +87,11 @@ func unavailable(message string) describeFunc {
 	return func(error) failure {
 		return failure{status: http.StatusServiceUnavailable, errorType: "destination_unavailable", message: message}
 	}
+}
+
+func describeStart(err error) failure {
+	start, _ := errors.AsType[startError](err)
+	return unavailable(cmp.Or(start.hint, errStartFailed.Error()))(err)
 }
 
 func describeNotPlaced(err error) failure {

@@ -47,8 +47,8 @@ type Config struct {
 	MetricsAddr string
 
 	// Keys are the patterns that say where a request has its key, such as "/tenants/{key}/". With {secret} in place
-	// of {key}, the key is hashed, a response can create one, and SQLite and Callback must be empty. A single
-	// name, such as "main", is the key of every request, and is always active.
+	// of {key}, the key is hashed, a response can create one, and SQLite and Callback must be empty. The fixed
+	// key "main" is the key of every request, and is always active.
 	Keys []string
 	// Keyless are the patterns of the requests that need no key, such as "/login".
 	Keyless []string
@@ -91,14 +91,16 @@ type Config struct {
 	SQLiteTimeout time.Duration
 
 	// Command runs the application, and returns when all its processes have exited. It is nil if
-	// something else runs the application.
+	// something else runs the application. With the fixed key and no Callback, it is called once for each grant, and
+	// otherwise once for the proxy.
 	Command func(Process) error
 	// Reload receives a signal whenever the certificates must be read again.
 	Reload <-chan os.Signal
 	// Log receives the proxy's log. It must not block.
 	Log *slog.Logger
 
-	system *system // nil for the real one
+	system     *system // nil for the real one
+	leaderOnly bool    // Command is called for each grant; see leader.go
 }
 
 // DefaultConfig returns the defaults of the flags.
@@ -129,6 +131,17 @@ type Process struct {
 	Terminate context.Context
 	// Kill is canceled when the application must be killed.
 	Kill context.Context
+	Grant
+}
+
+// Grant is what a run of the command gets with the key. It is zero for a run that begins with the proxy.
+type Grant struct {
+	// Lease is the permission to run. The command must be stopped before it expires, even if this process is paused.
+	Lease *holder.Lease
+	// Margin is how long before its expiry the lease is fenced.
+	Margin time.Duration
+	// Database is the path of the key's SQLite file, or empty without [Config.SQLite].
+	Database string
 }
 
 // system is a proxy's access to the network, to processes and to clocks. Simulations replace it.
@@ -180,6 +193,12 @@ func newSystem() *system {
 
 func (c *Config) now() time.Duration { return c.system.clock.Monotonic() }
 
+// margin is how long before their expiry the leases are fenced.
+func (c *Config) margin() time.Duration { return c.TTL / 5 }
+
+// confirmsStops reports whether the application is told when a key starts and stops, and confirms both.
+func (c *Config) confirmsStops() bool { return c.Callback != "" || c.leaderOnly }
+
 // spareKeys returns how many keys a full replica may start before it knows whether the application accepts them: a
 // tenth of its capacity, rounded up.
 func spareKeys(capacity int) int { return (capacity-1)/10 + 1 }
@@ -207,6 +226,8 @@ func (c *Config) validate(rules *keys.Rules) error {
 	require(serviceIsSegment && c.Service != "replicas", "service", c.Service, `one path segment other than "replicas"`)
 	require(validCallback, "callback", c.Callback, "a path such as /leasenode")
 	require(c.Health == "" || isPath(c.Health), "health", c.Health, "a path such as /healthz")
+	require(!c.leaderOnly || len(c.Keyless) == 0, "keyless", strings.Join(c.Keyless, " "),
+		"omitted, because with --key main and no --callback, only the leader runs the command")
 	if rules.Secret() {
 		require(c.SQLite == "", "sqlite", c.SQLite,
 			"omitted with {secret}, because a database outlasts a session and needs a name; use {key} for tenants")
@@ -241,21 +262,32 @@ func isPath(s string) bool {
 	return err == nil && s[0] == '/'
 }
 
-// checkPorts fails if the port of the proxy or of its command is taken. Without this check, the proxy
-// could supervise one process and send requests to another. It also sets c.Upstream if that is empty.
+// checkPorts fails if the port of the proxy or of its command is taken.
 func (c *Config) checkPorts() error {
 	if c.Command != nil {
 		upstream, err := c.listenUpstream()
 		if err != nil {
-			return fmt.Errorf("--upstream must be free for the command: %w", err)
+			return err
 		}
 		defer upstream.Close() // not sooner, so that the next check fails if both ports are the same
-		c.Upstream = cmp.Or(c.Upstream, upstream.Addr().String())
 	}
 	if err := c.system.checkBind(c.Listen); err != nil {
 		return fmt.Errorf("--listen must be free, and differ from --upstream: %w", err)
 	}
 	return nil
+}
+
+// freeUpstream returns the address for a run of the application. For a command, it must be free, or the proxy could
+// supervise one process and send requests to another.
+func (c *Config) freeUpstream() (string, error) {
+	if c.Command == nil {
+		return c.Upstream, nil
+	}
+	upstream, err := c.listenUpstream()
+	if err != nil {
+		return "", err
+	}
+	return cmp.Or(c.Upstream, upstream.Addr().String()), upstream.Close()
 }
 
 // listenUpstream listens where the command will, and chooses a port if none is configured.
@@ -265,7 +297,11 @@ func (c *Config) checkPorts() error {
 // that start together choose different ones.
 func (c *Config) listenUpstream() (net.Listener, error) {
 	if c.Upstream != "" {
-		return c.system.listen("tcp", c.Upstream)
+		listener, err := c.system.listen("tcp", c.Upstream)
+		if err != nil {
+			return nil, fmt.Errorf("--upstream must be free for the command: %w", err)
+		}
+		return listener, nil
 	}
 	const (
 		firstPort   = 61000

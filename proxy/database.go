@@ -53,7 +53,7 @@ func (p *proxy) runWithDatabases() error {
 			"capacity", limit)
 		p.MaxKeys = limit
 	}
-	if p.Command != nil {
+	if p.Command != nil && !p.leaderOnly { // a leader's database is closed after the exit
 		p.Command = p.flushingAtExit(p.Command)
 	}
 

@@ -7,8 +7,11 @@
 //
 //   - The application is the user's server, and the upstream is its address. The command, if there is one, runs it.
 //   - A replica is a proxy with its application. A peer is another replica of the same service.
-//   - An instance is one life of the application: from a passed health check until it exits, restarts or hangs. It
-//     then retires, which disposes of its leases.
+//   - A run is the application from its start until it is gone. It begins with the proxy or, if the command runs only on
+//     the leader, with a grant.
+//   - A server is what listens on the upstream during a run: from a passed health check until it exits, restarts or hangs.
+//   - An instance holds the replica's leases for as long as the proxy controls the work on them: for one server, or for
+//     any number of a leader's runs. It then retires, which disposes of the leases.
 //   - A tenant is one key, for as long as an instance holds its lease at one epoch.
 //   - A callback is a request that tells the application that a tenant starts or stops.
 //   - The cluster grants the leases. The store is the bucket or directory with the tenants' databases.
@@ -21,7 +24,7 @@
 //     response goes to the client unless the lease is still held.
 //  2. A key that has to move to another replica is served here until the moment it moves.
 //  3. Any response shows that the application has not hung, whatever its status.
-//  4. A shutdown waits for the application to exit, however long that takes.
+//  4. A shutdown waits for the application to exit, however long that takes. Only a leader's run has a limit.
 //
 // # Files
 //
@@ -47,7 +50,9 @@
 //	health_check.go the application's health checks, and hangs
 //	health.go       whether the replica can serve; internal/health decides
 //	abandoned.go    signs of life from requests whose clients have left
-//	application.go  running the command
+//	application.go  a run
+//	server.go       its server, and the proof that it has exited
+//	leader.go       a run for each grant
 //	instance.go     an instance, and what happens to its leases when it ends
 //	shutdown.go     the shutdown sequence
 //

@@ -39,6 +39,19 @@ const notPlacedMessage = "the replica cannot own the key that the response names
 
 func (e notPlacedError) Error() string { return notPlacedMessage + e.cause.Error() }
 
+// startError says what a start of the application is waiting for, or why it has failed.
+type startError struct {
+	hint  string // also says what to do; clients see it, so it has no addresses or paths
+	cause error  // may be nil
+}
+
+func (e startError) Error() string {
+	if e.cause == nil {
+		return e.hint
+	}
+	return e.hint + ": " + e.cause.Error()
+}
+
 // refusedError means that the application has responded to a start callback with a 4xx status.
 type refusedError struct{ status int }
 

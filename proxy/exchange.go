@@ -96,6 +96,14 @@ func (e *exchange) hasKey() bool { return e.request.key != "" }
 // tenant returns the state of the request's key. It requires hasKey.
 func (e *exchange) tenant() *tenant { return e.routes[0].State }
 
+// server returns the server that gets the request.
+func (e *exchange) server() *appServer {
+	if e.hasKey() {
+		return e.tenant().server
+	}
+	return e.instance.server
+}
+
 // RoundTrip sends the request, and returns the response once its header has passed the gate.
 func (e *exchange) RoundTrip(r *http.Request) (*http.Response, error) {
 	e.lock.acquire()
@@ -149,8 +157,9 @@ func (e *exchange) sendToApp(r *http.Request) (err error) {
 	e.appResponse, err = e.upstream().send(e.ctx, r)
 	e.pending.Store(err == nil || errors.Is(err, httponce.ErrMaybeExecuted))
 	if err == nil {
-		e.instance.app.vitals.noteResponse()
-		e.instance.app.vitals.answeredSentAt.Store(e.request.sentAt.Load())
+		vitals := e.server().app.vitals
+		vitals.noteResponse()
+		vitals.answeredSentAt.Store(e.request.sentAt.Load())
 	}
 	return err
 }
@@ -197,14 +206,14 @@ func (e *exchange) appHasForgottenKey(response *http.Response) bool {
 	return response.StatusCode == http.StatusMisdirectedRequest && e.hasKey() && e.instance.Callback != ""
 }
 
-// upstream returns the connections on which to send the request. Those of the instance reach only the process that has
+// upstream returns the connections on which to send the request. Those of the server reach only the process that has
 // its keys, and fail once that process has restarted or hung. A request without a key needs no lease, so it can then go
 // to whichever process is listening.
 func (e *exchange) upstream() *upstream {
 	if !e.hasKey() && e.instance.ended() {
-		return e.instance.app.upstream
+		return e.server().app.upstream
 	}
-	return e.instance.upstream
+	return e.server().upstream
 }
 
 // upgraded reports whether the exchange has become a WebSocket.

@@ -180,6 +180,7 @@ func (r *relay) RoundTrip(out *http.Request) (*http.Response, error) {
 		return nil, err
 	case isRejection(response):
 		_ = response.Body.Close()
+		r.request.ownerHint = strings.TrimSpace(strings.TrimPrefix(response.Header.Get(forwardedHeader), rejected))
 		return nil, errNotOwner
 	case response.StatusCode == http.StatusSwitchingProtocols:
 		r.upgraded.Store(true)

@@ -40,7 +40,7 @@ func isWebSocket(r *http.Request) bool {
 // possible, but removes the headers with which a client could mislead the application.
 func (e *exchange) rewrite(r *httputil.ProxyRequest) {
 	r.Out.URL.Scheme = "http"
-	r.Out.URL.Host = e.instance.Upstream
+	r.Out.URL.Host = e.server().app.address
 	h := r.Out.Header
 	for name := range h {
 		if isReserved(name) || e.couldBeMisread(name, h) {

@@ -100,7 +100,8 @@ func (p *proxy) decideHealth(elapsed time.Duration) health.Input {
 
 // observeLocked returns the input of a decision, and the errors behind its faults.
 func (p *proxy) observeLocked(inst *instance) (in health.Input, cause error) {
-	h, state, membership := p.health, p.state.load(), inst.replica.Membership()
+	h, membership := p.health, inst.replica.Membership()
+	monitor, _ := p.condition()
 	in = health.Input{Name: membership.Name, Serving: !inst.ended(), Stopping: p.serving.Err() != nil}
 	in.HangTimeout = p.HangTimeout
 	in.Backlogged = h.backlogged.Load()
@@ -111,10 +112,10 @@ func (p *proxy) observeLocked(inst *instance) (in health.Input, cause error) {
 			cause = errors.Join(err, cause)
 		}
 	}
-	if state.Silent() {
+	if monitor.Silent() {
 		note(health.Silence, errSilent)
 	}
-	if state.Health() == core.Failing {
+	if monitor.Health() == core.Failing {
 		note(health.Application, errUnhealthy)
 	}
 	diskErr := h.disk.fault(p.now())

@@ -17,32 +17,33 @@ import (
 const (
 	// retryInterval is the time between health checks of an application that is not listening.
 	retryInterval = 50 * time.Millisecond
-	// startupTime is how long an application may take to start before its failed checks are logged.
+	// startupTime is how long an application may take to start before the log says what is missing.
 	startupTime = 3 * time.Second
-	// warnInterval is the time between two warnings about failed checks.
+	// warnInterval is the time between two such warnings.
 	warnInterval = 10 * time.Second
+)
+
+// What the start of any run can be waiting for.
+const (
+	hintNoResponse = "the application does not respond yet; it must listen on --upstream, or else on $PORT"
+	hintUnhealthy  = "the health check fails; correct --health, or omit it if the application has no such check"
 )
 
 // errUnhealthy means that the application has failed the check of --health.
 var errUnhealthy = errors.New("the application fails --health")
 
 // checkLoop checks the application's health until ctx ends.
-func (p *proxy) checkLoop(ctx context.Context) {
+func (a *application) checkLoop(ctx context.Context) {
 	var checks sync.WaitGroup
 	defer checks.Wait()
-	nextWarningAt := p.now() + startupTime
 	for ctx.Err() == nil {
 		result := make(chan error, 1)
-		checks.Go(func() { result <- p.checkHealth(ctx) })
+		checks.Go(func() { result <- a.checkHealth(ctx) })
 		select {
 		case err := <-result:
-			starting := p.current.Load() == nil // later failures are logged as changes of health
-			if err != nil && starting && ctx.Err() == nil && p.now() >= nextWarningAt {
-				p.logFailedCheck(err)
-				nextWarningAt = p.now() + warnInterval
-			}
-			p.awaitNextCheck(ctx, intervalAfter(err))
-		case <-time.After(p.HangTimeout / 4):
+			a.noteCheckDuringStart(err)
+			a.awaitNextCheck(ctx, intervalAfter(err))
+		case <-time.After(a.HangTimeout / 4):
 			// The check may be stuck behind a busy worker of the application, so start another, which may reach a
 			// free one. The slow check is not canceled: it keeps its place in the application's queue, and records
 			// its own result.
@@ -58,60 +59,84 @@ func intervalAfter(err error) time.Duration {
 	return retryInterval // there was no response, as when the application is still starting
 }
 
-func (p *proxy) awaitNextCheck(ctx context.Context, interval time.Duration) {
+func (a *application) awaitNextCheck(ctx context.Context, interval time.Duration) {
 	select {
 	case <-ctx.Done():
 	case <-time.After(interval):
-	case <-p.app.vitals.checkWanted: // another goroutine wants a check now
+	case <-a.vitals.checkWanted: // another goroutine wants a check now
 	}
 }
 
-func (p *proxy) logFailedCheck(err error) {
-	if errors.Is(err, errUnhealthy) {
-		p.Log.Warn("the health check fails; correct --health, or omit it if the application has no such check", "error", err)
-		return
+// noteCheckDuringStart records why a check has failed. Later failures are logged as changes of health.
+func (a *application) noteCheckDuringStart(err error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	switch {
+	case err == nil || a.server.Load() != nil:
+	case errors.Is(err, errUnhealthy):
+		a.missing = startError{hintUnhealthy, err}
+	default:
+		a.missing = startError{hintNoResponse, err}
 	}
-	p.Log.Warn("the application does not respond yet; it must listen on --upstream, or else on $PORT",
-		"upstream", p.Upstream, "error", err)
+}
+
+func (a *application) setMissing(missing startError) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.missing = missing
+}
+
+// warnOfSlowStart logs what the start is waiting for, if that is due.
+func (a *application) warnOfSlowStart() {
+	a.mu.Lock()
+	missing := a.missing
+	due := missing.hint != "" && a.now() >= a.nextWarningAt
+	if due {
+		a.nextWarningAt = a.now() + warnInterval
+	}
+	a.mu.Unlock()
+	if due {
+		a.Log.Warn(missing.hint, "upstream", a.address, "error", missing.cause)
+	}
 }
 
 // checkHealth makes one health check, and records its result.
-func (p *proxy) checkHealth(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, p.HangTimeout)
+func (a *application) checkHealth(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, a.HangTimeout)
 	defer cancel()
-	nextPass, began := p.app.vitals.nextPass.Load(), p.now()
-	status, err := p.app.sendCheck(ctx, p.upstreamForCheck())
+	nextPass, began := a.vitals.nextPass.Load(), a.now()
+	status, err := a.sendCheck(ctx, a.upstreamForCheck())
 	dropped := ctx.Err() == nil && errors.Is(err, httponce.ErrMaybeExecuted)
-	overtaken := time.Duration(p.app.vitals.answeredSentAt.Load()) > began+core.TickInterval
-	stuck := errors.Is(ctx.Err(), context.DeadlineExceeded) && overtaken && nextPass == p.app.vitals.nextPass.Load()
+	overtaken := time.Duration(a.vitals.answeredSentAt.Load()) > began+core.TickInterval
+	stuck := errors.Is(ctx.Err(), context.DeadlineExceeded) && overtaken && nextPass == a.vitals.nextPass.Load()
 	switch {
 	case errors.Is(err, syscall.EMFILE), errors.Is(err, syscall.EADDRNOTAVAIL):
 		// The proxy has run out of file descriptors or ports, and could not send the check. Count that as a
 		// response, so that the application is not killed for a silence that is not its fault.
-		p.app.vitals.noteResponse()
+		a.vitals.noteResponse()
 		return err
 	case err != nil:
-		if p.Health != "" && (dropped || stuck) {
-			p.updateState((*core.Core).CheckFailed)
+		if a.Health != "" && (dropped || stuck) {
+			a.updateMonitor((*core.Monitor).CheckFailed)
 		}
 		return err
-	case p.Health != "" && status >= http.StatusBadRequest: // without --health, any response passes
-		p.updateState((*core.Core).CheckFailed)
-		return fmt.Errorf("%w: %s: status %d", errUnhealthy, p.Health, status)
+	case a.Health != "" && status >= http.StatusBadRequest: // without --health, any response passes
+		a.updateMonitor((*core.Monitor).CheckFailed)
+		return fmt.Errorf("%w: %s: status %d", errUnhealthy, a.Health, status)
 	}
 
-	p.updateState((*core.Core).CheckPassed)
-	p.app.vitals.notePassedCheck()
+	a.updateMonitor((*core.Monitor).CheckPassed)
+	a.vitals.notePassedCheck()
 	return nil
 }
 
-// upstreamForCheck returns the connections on which to send a check. It prefers those of the current [instance],
+// upstreamForCheck returns the connections on which to send a check. It prefers those of the current server,
 // because dialing through them detects that the application has restarted.
-func (p *proxy) upstreamForCheck() *upstream {
-	if inst := p.current.Load(); inst != nil && inst.alive.Err() == nil {
-		return inst.upstream
+func (a *application) upstreamForCheck() *upstream {
+	if s := a.server.Load(); s != nil && s.alive.Err() == nil {
+		return s.upstream
 	}
-	return p.app.upstream
+	return a.upstream
 }
 
 // sendCheck sends a health check in the application's protocol, and returns the HTTP status.
@@ -173,25 +198,42 @@ func (p *proxy) tickLoop(ctx context.Context) {
 	ticker := time.NewTicker(core.TickInterval)
 	defer ticker.Stop()
 	for await(ctx, ticker.C) {
-		var activity core.Activity
-		activity.OldestBlocked = p.requests.tick(p.ClientTimeout)
-		activity.Responded = p.app.vitals.takeResponded()
-		p.updateState(func(c *core.Core) { c.Tick(p.now(), activity) })
+		oldestBlocked := p.requests.tick(p.ClientTimeout)
+		if a := p.runningApplication(); a != nil {
+			activity := core.Activity{Responded: a.vitals.takeResponded(), OldestBlocked: oldestBlocked}
+			a.updateMonitor(func(m *core.Monitor) { m.Tick(a.now(), activity) })
+			a.warnOfSlowStart()
+		}
 	}
 }
 
-// updateState changes the proxy's state, and kills an application that has hung.
-func (p *proxy) updateState(change func(*core.Core)) {
-	p.state.update(func(c *core.Core) {
-		change(c)
-		inst := p.current.Load()
-		if inst == nil { // no health check has passed yet
-			return
-		}
-		if c.Health() == core.Hung {
-			err := fmt.Errorf("%w for %v (--hang-timeout)", errHung, p.HangTimeout)
-			inst.end(err)
-			p.app.kill(err)
-		}
-	})
+// runningApplication returns the current run, or nil if there is none, or it is stopping.
+func (p *proxy) runningApplication() *application {
+	if a := p.app.Load(); a != nil && a.wanted.Err() == nil {
+		return a
+	}
+	return nil
+}
+
+// updateMonitor changes the application's health, and kills an application that has hung.
+func (a *application) updateMonitor(change func(*core.Monitor)) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	change(&a.monitor)
+	if s := a.server.Load(); s != nil && a.monitor.Health() == core.Hung {
+		err := fmt.Errorf("%w for %v (--hang-timeout)", errHung, a.HangTimeout)
+		s.end(err)
+		a.kill(err)
+	}
+}
+
+// condition returns the health of the current run, and what its start is waiting for. Without a run, both are zero.
+func (p *proxy) condition() (core.Monitor, startError) {
+	a := p.runningApplication()
+	if a == nil {
+		return core.Monitor{}, startError{}
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.monitor, a.missing
 }

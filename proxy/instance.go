@@ -4,9 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -27,11 +25,10 @@ const (
 )
 
 // instance has its own [ondemand.Replica], because a restarted application has forgotten its keys, and must not
-// inherit their leases.
+// inherit their leases. Nor may the leases of one that is out of control be renewed.
 type instance struct {
 	// These belong to the proxy, and outlive the instance.
 	*Config
-	app        *application
 	state      *state
 	health     *replicaHealth
 	admission  *admission
@@ -39,15 +36,20 @@ type instance struct {
 	rules      *keys.Rules
 	databases  *tenantdb.Manager // nil without --sqlite
 
-	// alive ends when the application may have lost its state, or has hung. It is the replica's Lifetime.
+	// server serves all tenants. It is nil if each tenant has a run of its own.
+	server *appServer
+	// startInApp tells the application to start a key, and is nil if it cannot be told. stopInApp returns when it has
+	// finished with the key.
+	startInApp func(context.Context, *holder.Lease, *tenant) error
+	stopInApp  func(*tenant)
+
+	// alive ends when the proxy no longer controls the work on the keys, as when server ends. It is the replica's Lifetime.
 	alive      context.Context
 	end        context.CancelCauseFunc // cancels alive
 	retirement retirement
 
-	upstream   *upstream      // connects only to this life of the application
-	listener   pinnedListener // recognizes a restart by the new listening socket
-	startSlots semaphore      // limits the concurrent requests that tell the application to start a key
-	stopSlots  semaphore      // the same, for requests to stop a key
+	startSlots semaphore // limits the concurrent requests that tell the application to start a key
+	stopSlots  semaphore // the same, for requests to stop a key
 
 	starting sync.Map // the set of *tenant whose start callback is in progress; see [instance.suspects]
 
@@ -59,8 +61,8 @@ type instance struct {
 	metrics *prometheus.Registry
 }
 
-// newInstance begins an instance for an application that has just passed a health check.
-func (p *proxy) newInstance() (*instance, error) {
+// newInstance begins an instance for server, which is nil if the command runs only on the leader.
+func (p *proxy) newInstance(server *appServer) (*instance, error) {
 	address := p.address(p.serving)
 	advertised, err := p.parseAddress(address)
 	if err != nil {
@@ -72,19 +74,27 @@ func (p *proxy) newInstance() (*instance, error) {
 
 	inst := &instance{
 		Config:     p.Config,
-		app:        p.app,
 		state:      p.state,
 		health:     p.health,
 		admission:  p.admission,
 		quarantine: p.quarantine,
 		rules:      p.rules,
 		databases:  p.databases,
+		server:     server,
 		retirement: retirement{quarantined: make(chan struct{}), done: make(chan struct{})},
 		startSlots: make(semaphore, maxCallbacks),
 		stopSlots:  make(semaphore, maxCallbacks),
 	}
-	inst.alive, inst.end = context.WithCancelCause(p.app.instances)
-	inst.upstream = newUpstream(inst.dial)
+	if server == nil {
+		inst.alive, inst.end = context.WithCancelCause(context.Background())
+		inst.startInApp, inst.stopInApp = p.startCommand, p.stopCommand
+	} else {
+		inst.alive, inst.end = server.alive, server.end
+		inst.stopInApp = inst.awaitGracePeriod
+	}
+	if p.Callback != "" {
+		inst.startInApp, inst.stopInApp = inst.callStart, inst.callStop
+	}
 
 	inst.replica, err = ondemand.New(p.cluster, inst.replicaConfig(address))
 	if err != nil {
@@ -94,10 +104,6 @@ func (p *proxy) newInstance() (*instance, error) {
 	inst.metrics = newInstanceMetrics(inst)
 
 	p.tasks.Go(inst.retireWhenEnded)
-	// reuseLoop tests whether connections to the application's server are safe to reuse.
-	if p.app.protocol() == speaksHTTP {
-		p.tasks.Go(func() { inst.upstream.reuseLoop(inst.alive, p.app.httpCheck()) })
-	}
 	return inst, nil
 }
 
@@ -107,6 +113,7 @@ func (inst *instance) replicaConfig(address string) ondemand.Config[tenant] {
 		Address: address,
 		Holder: holder.Config{
 			TTL:           inst.TTL,
+			Margin:        inst.margin(),
 			RenewInterval: inst.TTL / renewalsPerTTL,
 			Logger:        inst.Log,
 			Clock:         inst.system.leaseClock,
@@ -119,13 +126,13 @@ func (inst *instance) replicaConfig(address string) ondemand.Config[tenant] {
 		SpareKeys:    spareKeys(inst.MaxKeys),
 		NoBalance:    inst.NoBalance,
 		Lifetime:     inst.alive,
-		// Only the stop callback can tell the application about a fence.
-		StopWhenFenced: inst.Callback != "",
+		// Only a stop can tell the application about a fence.
+		StopWhenFenced: inst.confirmsStops(),
 	}
 	if key := inst.rules.Fixed(); key != "" {
 		config.Keys = []string{inst.leaseKey(key)} // so that it starts without a request, and is never idle
 	}
-	if inst.Callback != "" || inst.databases != nil {
+	if inst.confirmsStops() || inst.databases != nil {
 		config.Work = inst.watchKey
 	}
 	if inst.databases != nil {
@@ -135,28 +142,6 @@ func (inst *instance) replicaConfig(address string) ondemand.Config[tenant] {
 }
 
 func (inst *instance) ended() bool { return inst.alive.Err() != nil }
-
-// dial connects to the application, and verifies that it is still the same instance. It ends the
-// instance if the port is unexpectedly closed, or if another socket now listens on it.
-func (inst *instance) dial(ctx context.Context, network, address string) (net.Conn, error) {
-	conn, err := inst.app.dial(ctx, network, address)
-	// A closed port is expected during a shutdown, when the application may be saving before it exits.
-	if errors.Is(err, syscall.ECONNREFUSED) && !inst.state.load().AwaitsExit() {
-		inst.end(err)
-	}
-	if err != nil {
-		return nil, err
-	}
-
-	changed := inst.listener.observe(conn)
-	if changed {
-		inst.end(errors.New("the application has restarted"))
-	}
-	if cause := context.Cause(inst.alive); cause != nil {
-		return nil, errors.Join(cause, conn.Close())
-	}
-	return conn, nil
-}
 
 // maxRetireTime limits each step of a retirement, during which a restarted application gets no keys.
 const maxRetireTime = 5 * time.Second
@@ -171,7 +156,9 @@ type retirement struct {
 // retireWhenEnded disposes of the leases that the replica keeps when it abandons its keys, at the end of the instance.
 func (inst *instance) retireWhenEnded() {
 	defer close(inst.retirement.done)
-	defer inst.upstream.closeIdleConnections()
+	if inst.server != nil {
+		defer inst.server.upstream.closeIdleConnections()
+	}
 	<-inst.alive.Done()
 	if cause := context.Cause(inst.alive); !errors.Is(cause, errExited) {
 		inst.Log.Warn("giving up all keys; they expire unless the application is known to have exited", "reason", cause)
@@ -183,7 +170,7 @@ func (inst *instance) retireWhenEnded() {
 	defer cancelQuarantine()
 	inst.quarantine.impose(quarantining, inst.suspects())
 	close(inst.retirement.quarantined)
-	if inst.Command != nil {
+	if inst.server != nil && inst.Command != nil {
 		inst.retirement.releaseErr = inst.releaseAfterExit()
 	}
 	inst.replica.Holder().Close() // leaves the rest to expire
@@ -202,10 +189,11 @@ func (inst *instance) withRetireTimeout(ctx context.Context) (context.Context, c
 // releaseAfterExit releases the leases if the application is known to have exited. One that has only hung or closed
 // its port can still write.
 func (inst *instance) releaseAfterExit() error {
-	untilExit, cancel := inst.withRetireTimeout(inst.app.present)
+	app := inst.server.app
+	untilExit, cancel := inst.withRetireTimeout(app.present)
 	defer cancel()
-	inst.app.vitals.awaitHealthy(untilExit) // a command that has restarted its server is not about to exit
-	if !inst.app.server.exited.Load() {
+	app.vitals.awaitHealthy(untilExit) // a command that has restarted its server is not about to exit
+	if !app.exited.Load() {
 		if n := inst.replica.Holder().Stats().Leases; n > 0 {
 			return fmt.Errorf("%d leases must expire, because the application is not known to have exited", n)
 		}

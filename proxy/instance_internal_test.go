@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/internal/base/connlimit"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
@@ -26,11 +27,12 @@ func TestResponseToAnAbandonedRequestIsASignOfLife(t *testing.T) {
 		<-r.Context().Done() // the application learns that the client has left
 	}))
 	defer server.Close()
-	app := startApplication(&Config{Upstream: server.Listener.Addr().String(), HangTimeout: time.Minute, system: newSystem()}, 1)
+	p := &proxy{Config: &Config{HangTimeout: time.Minute, system: newSystem()}, limits: connlimit.Proxy{Abandoned: 1}}
+	app := p.newApplication(server.Listener.Addr().String())
 	_, err := app.send(ctx, app.upstream, app.newRequest(http.MethodGet, "/"))
 	require.ErrorIs(t, err, context.Canceled)
 	polltest.Eventually(t, time.Minute, "the response is noticed", app.vitals.responded.Load)
-	require.NoError(t, app.stop())
+	app.awaitAbandoned()
 }
 
 // The proxy chooses the application's port above those that Linux assigns automatically, so that another process is

@@ -86,7 +86,7 @@ type appBody struct{ *exchange }
 func (b appBody) Read(p []byte) (int, error) {
 	n, err := b.appResponse.Body.Read(p)
 	if n > 0 {
-		b.instance.app.vitals.noteResponse()
+		b.server().app.vitals.noteResponse()
 	}
 	if errors.Is(err, io.EOF) && !b.upgraded() {
 		b.pending.Store(false)

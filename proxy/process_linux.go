@@ -28,11 +28,19 @@ func findServer(port string) (exited func() bool, err error) {
 
 	sockets := listeningSockets(system, port)
 	var servers []procfs.Proc
+	allVisible := len(sockets) > 0
 	for _, process := range candidates {
-		files, _ := process.FileDescriptorTargets() // fails for another user's process
+		// For another user's process, either the call fails or all targets are empty.
+		files, err := process.FileDescriptorTargets()
+		if err != nil || (len(files) > 0 && slices.Max(files) == "") {
+			allVisible = false
+		}
 		if slices.ContainsFunc(files, func(file string) bool { return sockets[file] }) {
 			servers = append(servers, process)
 		}
+	}
+	if servers == nil && allVisible {
+		return nil, errForeignServer
 	}
 	if servers == nil {
 		return nil, errors.New("no process of the command is seen to listen on the upstream's port")

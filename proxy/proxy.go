@@ -33,20 +33,19 @@ const (
 )
 
 // proxy is the state of one call of [Run]. It serves the clients, and outlives restarts of the
-// application. What lasts for only one life of the application is in an [instance].
+// application. What lasts for only one run of it is in an [application].
 type proxy struct {
 	*Config
 	cluster      ondemand.Store // the client of the cluster
 	rules        *keys.Rules    // where a request has its key
 	metrics      processMetrics
-	databases    *tenantdb.Manager // nil without --sqlite
-	app          *application
+	databases    *tenantdb.Manager  // nil without --sqlite
 	certificates *tlsfiles.Source   // nil without TLS
 	peers        httponce.Transport // to other proxies
 	probes       httponce.Transport // has its own connections, because a new one would wait behind a flood
 	buffers      buffers
 	server       *http.Server
-	state        *state      // the application's health, and the phase of a shutdown
+	state        *state      // the phase of a shutdown
 	quarantine   *quarantine // the keys that are rejected because they have crashed an application
 	health       *replicaHealth
 	requests     requestTracker
@@ -58,18 +57,23 @@ type proxy struct {
 	serving context.Context
 	// stopServing cancels serving. A cause other than nil becomes the error of Run.
 	stopServing context.CancelCauseFunc
+	// staying ends when a shutdown begins to hand over the keys. A command that is still starting is then stopped.
+	staying context.Context
+	leave   context.CancelCauseFunc
+	// present ends when the application is gone for good. If it runs only on the leader, that never happens.
+	present context.Context
 	// At the end of a shutdown, routing ends the waits for an owner, and then relaying the forwarded requests.
 	routing, relaying         context.Context
 	stopRouting, stopRelaying context.CancelFunc
 
-	current    atomic.Pointer[instance] // the latest instance; not nil once the server runs
-	listening  atomic.Bool              // the server runs
-	stopChecks context.CancelFunc       // ends the health checks
-	tasks      sync.WaitGroup           // the goroutines for which Run waits
+	app       atomic.Pointer[application] // the latest run, or nil
+	current   atomic.Pointer[instance]    // the latest instance; not nil once the server runs
+	listening atomic.Bool                 // the server runs
+	tasks     sync.WaitGroup              // the goroutines for which Run waits
 }
 
 // Run serves until ctx ends or the command exits, and then shuts down, which takes as long as the application
-// needs.
+// needs. A command that runs only on the leader neither ends Run nor contributes to its error.
 //
 // If c is invalid, the error has a [*lease.InvalidError] for each invalid setting. After a shutdown, it includes
 // the error of [Config.Command], and reports any keys that could not be handed over.
@@ -120,6 +124,7 @@ func Run(ctx context.Context, cluster ondemand.Store, c Config) error {
 
 func newProxy(cluster ondemand.Store, c *Config) (*proxy, error) {
 	rules, err := keys.Parse(keys.Config{Keys: c.Keys, Keyless: c.Keyless, Callback: c.Callback})
+	c.leaderOnly = rules.Fixed() != "" && c.Command != nil && c.Callback == ""
 	if err := errors.Join(err, c.validate(rules)); err != nil {
 		return nil, err
 	}
@@ -143,6 +148,7 @@ func newProxy(cluster ondemand.Store, c *Config) (*proxy, error) {
 	p.server.Protocols.SetUnencryptedHTTP2(true) // for gRPC
 	p.peers = httponce.NewTransport(p.peerTransport())
 	p.probes = httponce.NewTransport(p.peerTransport())
+	p.staying, p.leave = context.WithCancelCause(context.Background())
 	p.routing, p.stopRouting = context.WithCancel(context.Background())
 	p.relaying, p.stopRelaying = context.WithCancel(context.Background())
 

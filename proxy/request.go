@@ -37,6 +37,7 @@ type request struct {
 	key         string // as the cluster and the log name it, which may be a hash; empty if the request has none
 	originalKey string // as the client has sent it; it may be a secret, so it is only for the application
 	fromPeer    bool   // its forwardedHeader is verified
+	ownerHint   string // what the owner's start was waiting for when it last rejected the request
 
 	headerBytes int
 	place       core.Place // zero if it has none

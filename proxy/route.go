@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 	"crypto/hmac"
 	"crypto/sha256"
@@ -20,9 +21,12 @@ import (
 // serving rejects it, and the sender finds the owner again. A request is sent again only after a rejection or a failure
 // to connect, so it is executed at most once.
 
-// forwardedHeader has a signature and the key, in a forwarded request. In a response, it means a rejection. The
-// application can neither see nor set it.
+// forwardedHeader has a signature and the key, in a forwarded request. In a response, it means a rejection, and
+// has the hint of any start that is not complete. The application can neither see nor set it.
 const forwardedHeader = "Leasenode-Forwarded"
+
+// rejected begins the forwardedHeader of a response.
+const rejected = "rejected"
 
 const (
 	// minRouteTimeout is how long a request waits for its key to have an owner.
@@ -94,7 +98,7 @@ func (p *proxy) routeFromPeer(req *request) error {
 	key, signed := inst.verify(req.in)
 	if !signed {
 		p.admission.delayInvalid(req)
-		reject(req) // it is forged, or for a previous instance at this address
+		reject(req, "") // it is forged, or for a previous instance at this address
 		return nil
 	}
 	req.fromPeer = true
@@ -107,7 +111,8 @@ func (p *proxy) routeFromPeer(req *request) error {
 
 	route, local := inst.replica.Local(p.leaseKey(key))
 	if !local {
-		reject(req)
+		_, missing := p.condition()
+		reject(req, missing.hint)
 		return nil
 	}
 	return p.pass(newExchange(inst, req, route))
@@ -133,8 +138,8 @@ func (inst *instance) verify(r *http.Request) (key string, signed bool) {
 	return key, hmac.Equal([]byte(signature), []byte(sign(key, inst.replica.Holder().Owner())))
 }
 
-func reject(req *request) {
-	req.Header().Set(forwardedHeader, "rejected")
+func reject(req *request, hint string) {
+	req.Header().Set(forwardedHeader, strings.TrimSpace(rejected+" "+hint))
 	req.WriteHeader(http.StatusMisdirectedRequest)
 }
 
@@ -185,8 +190,11 @@ func (p *proxy) reachOwner(req *request) error {
 		switch {
 		case errors.Is(err, ondemand.ErrClosed) && inst != p.current.Load(): // the application has restarted
 			continue
+		case errors.Is(err, errLeaving) && waiting.Err() == nil: // a peer takes the key instead
+			await(waiting, time.After(delay))
+			continue
 		case err != nil:
-			return err
+			return p.explainWait(req, err)
 		case route.Lease != nil:
 			return p.pass(newExchange(inst, req, route))
 		}
@@ -209,10 +217,20 @@ func (p *proxy) reachOwner(req *request) error {
 		}
 		inTime := await(waiting, time.After(delay))
 		if !inTime {
-			return err
+			return p.explainWait(req, err)
 		}
 		req.pacing.awaitRetry()
 	}
+}
+
+// explainWait adds to the error of a request without an owner what the leader's start is waiting for, if anything.
+func (p *proxy) explainWait(req *request, err error) error {
+	_, missing := p.condition()
+	hint := cmp.Or(missing.hint, req.ownerHint)
+	if hint == "" {
+		return err
+	}
+	return fmt.Errorf("%w; %w", err, startError{hint: hint})
 }
 
 func (c *Config) routeTimeout() time.Duration { return max(minRouteTimeout, 2*c.TTL) }

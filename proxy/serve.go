@@ -2,27 +2,28 @@ package proxy
 
 import (
 	"context"
-
-	"github.com/leasenode/leasenode/proxy/internal/core"
 )
 
 // run starts the application, serves until the proxy must stop, and then shuts down.
 func (p *proxy) run() error {
-	p.app = startApplication(p.Config, p.limits.Abandoned)
+	p.present = context.Background()
+	if !p.leaderOnly {
+		app, err := p.startApplication(Grant{})
+		if err != nil {
+			return err
+		}
+		p.present = app.present
+	}
 	running, stop := context.WithCancel(context.Background())
 	defer stop()
-	// The context p.app.present ends when the application is gone for good.
-	checking, stopChecks := context.WithCancel(p.app.present)
-	p.stopChecks = stopChecks
-	p.tasks.Go(func() { p.checkLoop(checking) })           // checks the application's health
 	p.tasks.Go(func() { p.tickLoop(running) })             // enforces timeouts
 	p.tasks.Go(func() { p.healthLoop(running) })           // decides whether the replica can serve
 	p.tasks.Go(func() { p.reloadLoop(running) })           // reloads certificates
 	p.tasks.Go(func() { p.quarantine.watchLoop(running) }) // learns which keys have crashed other replicas
 
 	p.serveInstances()
-	if p.app.isGone() {
-		p.Log.Warn("the application has exited", "error", p.app.commandErr)
+	if p.present.Err() != nil {
+		p.Log.Warn("the application has exited", "error", p.app.Load().commandErr)
 	}
 	if inst := p.current.Load(); inst != nil {
 		return p.shutDown(inst)
@@ -30,15 +31,18 @@ func (p *proxy) run() error {
 	return p.stopApplication()
 }
 
-// serveInstances begins an instance when the application is healthy, and another after each restart,
-// until the proxy must shut down.
+// serveInstances begins one instance after another, until the proxy must shut down.
 func (p *proxy) serveInstances() {
 	// p.stopServing cancels p.serving, which ends the loop below. Do that too when the application is gone.
-	unbind := context.AfterFunc(p.app.present, func() { p.stopServing(nil) })
+	unbind := context.AfterFunc(p.present, func() { p.stopServing(nil) })
 	defer unbind()
 
-	for p.app.vitals.awaitHealthy(p.serving) {
-		inst, err := p.beginInstance()
+	for {
+		server, ready := p.awaitApplication()
+		if !ready {
+			return
+		}
+		inst, err := p.beginInstance(server)
 		if err != nil {
 			p.stopServing(err)
 			return
@@ -52,14 +56,22 @@ func (p *proxy) serveInstances() {
 	}
 }
 
-// beginInstance begins to serve an application that has just passed a health check.
-func (p *proxy) beginInstance() (*instance, error) {
-	// Find the process that listens on the application's port. Once that has exited, its keys can be released safely.
-	if err := p.app.server.identify(); err != nil {
-		p.Log.Warn("cannot tell when the application exits, so its keys will then have to expire", "reason", err)
-		p.updateState((*core.Core).LoseSupervision)
+// awaitApplication waits until the replica can take keys: until its application is healthy or, if that runs only on the
+// leader, until the previous run is over. It returns false if the proxy must shut down first.
+func (p *proxy) awaitApplication() (server *appServer, ready bool) {
+	app := p.app.Load()
+	if p.leaderOnly {
+		return nil, app == nil || await(p.serving, app.present.Done())
 	}
-	inst, err := p.newInstance()
+	if !app.vitals.awaitHealthy(p.serving) {
+		return nil, false
+	}
+	return app.beginServer(), true
+}
+
+// beginInstance begins to serve; see [proxy.newInstance].
+func (p *proxy) beginInstance(server *appServer) (*instance, error) {
+	inst, err := p.newInstance(server)
 	if err != nil {
 		return nil, err
 	}
@@ -68,13 +80,12 @@ func (p *proxy) beginInstance() (*instance, error) {
 	}
 	p.listening.Store(true)
 	p.decideHealth(0)
-	p.Log.Info("serving",
-		"address", inst.replica.Address(), "upstream", p.Upstream, "service", p.Service,
-		"max_requests", min(int64(p.limits.Requests), p.limits.RequestBytes/requestBytes))
-	if p.app.isExposed() {
-		p.Log.Warn("the application listens on all addresses, " +
-			"so callers can bypass the proxy and forge its headers; bind it to 127.0.0.1")
+	fields := []any{"address", inst.replica.Address()}
+	if server != nil {
+		fields = append(fields, "upstream", server.app.address)
 	}
+	maxRequests := min(int64(p.limits.Requests), p.limits.RequestBytes/requestBytes)
+	p.Log.Info("serving", append(fields, "service", p.Service, "max_requests", maxRequests)...)
 	return inst, nil
 }
 

@@ -15,10 +15,11 @@ import (
 // finished. How the proxy knows that depends on its configuration:
 //
 //   - With --callback, it sends the application a request to stop the key, and waits until that has succeeded.
-//   - Without callbacks, if the proxy has started the application, the only proof is that the application has exited.
+//   - If the command runs only on the leader, it stops the command with the key, and waits for its exit.
+//   - Otherwise, if the proxy has started the application, the only proof is that the application has exited.
 //     Cutting a key early would gain nothing. So the proxy serves such keys for as long as possible, cuts them all just
 //     before SIGTERM, and releases them at the exit. The code calls this case CutsLast.
-//   - Otherwise there is no proof, and the proxy releases the key after a grace period.
+//   - A sidecar has no proof, and releases the key after a grace period.
 
 const (
 	// lingerTime is how long the server stays open after the last key has left. Peers cache its address, and could not
@@ -41,6 +42,7 @@ func (p *proxy) shutDown(inst *instance) error {
 
 	// 2. Hand the keys to other replicas as their requests finish.
 	p.enter(core.Draining)
+	p.leave(errLeaving)
 	p.drain(inst)
 
 	// 3. Close the connections that are still open. Release the leases, unless that must wait for the exit.
@@ -55,6 +57,7 @@ func (p *proxy) shutDown(inst *instance) error {
 	// 4. Terminate the application. Its exit releases any keys that are left.
 	p.enter(core.Exiting)
 	exitErr := p.stopApplication()
+	inst.end(errExited)
 	<-inst.retirement.done // closed when the leases have been released, or left to expire
 	if applicationHasFailed {
 		p.closeServer(inst, crashRelayTime)
@@ -73,9 +76,9 @@ func (p *proxy) shutDown(inst *instance) error {
 
 // awaitLoadBalancers waits for the shutdown delay, or until the application exits.
 func (p *proxy) awaitLoadBalancers() {
-	if !p.app.isGone() {
+	if p.present.Err() == nil {
 		p.Log.Info("stopping; serving until load balancers have noticed", "shutdown_delay", p.ShutdownDelay)
-		await(p.app.present, time.After(p.ShutdownDelay))
+		await(p.present, time.After(p.ShutdownDelay))
 	}
 }
 
@@ -88,7 +91,7 @@ func (inst *instance) unstoppedKeys() error {
 }
 
 func (p *proxy) enter(phase core.Phase) {
-	p.updateState(func(c *core.Core) { c.Enter(phase, p.now()) })
+	p.state.update(func(l *core.Lifecycle) { l.Enter(phase, p.now()) })
 	p.decideHealth(0)
 }
 
@@ -137,12 +140,18 @@ func (inst *instance) releaseBeforeExit() error {
 	return inst.replica.Holder().Shutdown(inst.alive)
 }
 
+// stopApplication ends the run that began with the proxy, however long that takes, and returns the command's error.
 func (p *proxy) stopApplication() error {
-	p.stopChecks()
-	if p.Command != nil && !p.app.isGone() {
+	if p.leaderOnly {
+		return nil
+	}
+	app := p.app.Load()
+	if p.Command != nil && !app.isGone() {
 		p.Log.Info("waiting for the application to exit")
 	}
-	return p.app.stop()
+	app.terminate()
+	<-app.present.Done()
+	return app.commandErr
 }
 
 // closeServer shuts down the proxy's server. Requests that it is forwarding to peers get at least relayTime to finish.

@@ -7,27 +7,26 @@ import (
 	"github.com/leasenode/leasenode/proxy/internal/core"
 )
 
-// state shares a [core.Core] between goroutines. Readers take no lock.
+// state shares a [core.Lifecycle] between goroutines. Readers take no lock.
 type state struct {
 	mu      sync.Mutex
-	current atomic.Pointer[core.Core]
+	current atomic.Pointer[core.Lifecycle]
 }
 
 func newState(c *Config) *state {
 	s := &state{}
-	s.current.Store(new(core.New(core.Config{
-		HangTimeout: c.HangTimeout,
+	s.current.Store(new(core.NewLifecycle(core.Config{
 		GracePeriod: c.GracePeriod,
 		Supervised:  c.Command != nil,
-		Callbacks:   c.Callback != "",
+		Confirms:    c.confirmsStops(),
 	})))
 	return s
 }
 
-func (s *state) load() core.Core { return *s.current.Load() }
+func (s *state) load() core.Lifecycle { return *s.current.Load() }
 
 // update applies change, which must not block.
-func (s *state) update(change func(*core.Core)) {
+func (s *state) update(change func(*core.Lifecycle)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	next := s.load()

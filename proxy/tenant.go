@@ -26,15 +26,18 @@ type tenant struct {
 	key          string             // without the service's prefix; a hash if the key is a secret
 	header       http.Header        // added to each of its requests and callbacks
 	database     *tenantdb.Database // nil without --sqlite
+	server       *appServer         // gets its requests
+	run          *application       // nil unless the command runs only for this epoch
 	unknownToApp chan struct{}      // a request signals it if the application does not know the key (421)
 	cuts         cutRecord          // when a connection last closed in the middle of a response
 }
 
-// startKey prepares a newly acquired key for requests: it opens the database and sends the start
-// callback. It is the replica's Start hook.
+// startKey prepares a newly acquired key for requests: it opens the database, and tells the application.
+// It is the replica's Start hook.
 func (inst *instance) startKey(ctx context.Context, l *holder.Lease, t *tenant) error {
 	t.key = strings.TrimPrefix(l.Key(), inst.Service+"/")
 	t.header = tenantHeader(t.key, l)
+	t.server = inst.server
 	t.unknownToApp = make(chan struct{}, 1)
 	t.cuts.reset()
 
@@ -58,9 +61,9 @@ func (inst *instance) openTenant(ctx context.Context, l *holder.Lease, t *tenant
 	if err := inst.openDatabase(ctx, l, t); err != nil {
 		return err
 	}
-	if inst.Callback != "" {
-		if err := inst.startInApp(ctx, l, t); err != nil {
-			inst.closeDatabase(ctx, t)
+	if inst.startInApp != nil {
+		if err := inst.startTentatively(ctx, l, t); err != nil {
+			inst.closeTenant(ctx, t)
 			return err
 		}
 	}
@@ -68,13 +71,13 @@ func (inst *instance) openTenant(ctx context.Context, l *holder.Lease, t *tenant
 	return nil
 }
 
-// startInApp sends the start callback. Nothing of the tenant is stored unless that succeeds.
-func (inst *instance) startInApp(ctx context.Context, l *holder.Lease, t *tenant) error {
-	if err := inst.callStart(ctx, l, t); err != nil || t.database == nil {
+// startTentatively has the application start the key. Nothing of the tenant is stored unless that succeeds.
+func (inst *instance) startTentatively(ctx context.Context, l *holder.Lease, t *tenant) error {
+	if err := inst.startInApp(ctx, l, t); err != nil || t.database == nil {
 		return err
 	}
 	if err := t.database.Accept(l.Context()); err != nil {
-		inst.callStop(t)
+		inst.stopInApp(t)
 		return fmt.Errorf("%w: %w", errNoDatabase, err)
 	}
 	return nil
@@ -83,24 +86,27 @@ func (inst *instance) startInApp(ctx context.Context, l *holder.Lease, t *tenant
 // stopKey returns when the application has finished with a key, so that the key can be released. It is
 // the replica's Stop hook, and ignores that hook's timeout.
 //
-// A stop callback is repeated until it succeeds. Without callbacks, a key that was cut waits for the grace period or,
-// in a shutdown, for the command's exit. If the instance ends first, the key is abandoned, and not released here.
+// If the instance ends first, the key is abandoned, and not released here.
 func (inst *instance) stopKey(_ context.Context, l *holder.Lease, t *tenant) error {
 	unbind := context.AfterFunc(l.Context(), inst.noteFenceDuringStop)
 	defer unbind()
 
-	if inst.Callback != "" {
-		inst.callStop(t) // the response confirms that the application has finished
-	} else {
-		inst.awaitGracePeriod(t)
-	}
+	inst.stopInApp(t)
 
 	// If the application has ended first, a shutdown reports the key as not handed over.
 	if !inst.ended() {
 		inst.tally.keyStopped()
 	}
-	inst.closeDatabase(l.Context(), t)
+	inst.closeTenant(l.Context(), t)
 	return nil
+}
+
+// closeTenant stores the tenant's last commits. If its run may not be over, it then makes the lease expire.
+func (inst *instance) closeTenant(ctx context.Context, t *tenant) {
+	inst.closeDatabase(ctx, t)
+	if t.run != nil && !t.run.exited.Load() {
+		inst.end(errExitUnknown)
+	}
 }
 
 // awaitGracePeriod delays the release of a key whose connection, such as a WebSocket, was cut recently. The application
@@ -121,9 +127,12 @@ func (inst *instance) noteFenceDuringStop() {
 }
 
 // watchKey is the replica's Work hook, whose ctx ends when the key is stopping or fenced. It fails earlier if the
-// application has forgotten the key or the database has failed. The key must then start again, at a new epoch.
+// application has ended or has forgotten the key, or the database has failed. The key must then start again, at a new
+// epoch.
 func (inst *instance) watchKey(ctx context.Context, _ *holder.Lease, t *tenant) error {
 	select {
+	case <-t.runFailure().Done():
+		return context.Cause(t.runFailure())
 	case <-t.unknownToApp:
 		return errUnknownKey
 	case <-t.databaseFailure().Done():
@@ -139,11 +148,13 @@ func (inst *instance) openDatabase(ctx context.Context, l *holder.Lease, t *tena
 	if inst.databases == nil {
 		return nil
 	}
-	if inst.Callback != "" {
-		t.database, err = inst.databases.OpenTentatively(ctx, l)
-	} else {
-		t.database, err = inst.databases.Open(ctx, l)
+	open := inst.databases.Open
+	if inst.leaderOnly {
+		open = inst.databases.OpenTentativelyInWAL
+	} else if inst.Callback != "" {
+		open = inst.databases.OpenTentatively
 	}
+	t.database, err = open(ctx, l)
 	switch {
 	case errors.Is(err, tenantdb.ErrCorrupt), errors.Is(err, tenantdb.ErrLaterEpoch):
 		return tenantError{err}
@@ -180,6 +191,14 @@ func (t *tenant) databaseFailure() context.Context {
 		return context.Background()
 	}
 	return t.database.Context()
+}
+
+// runFailure returns a context that ends if the tenant has a run of its own, and the server of that ends.
+func (t *tenant) runFailure() context.Context {
+	if t.run == nil {
+		return context.Background()
+	}
+	return t.server.alive
 }
 
 // cutRecord says when a tenant's connections to the application were last cut.

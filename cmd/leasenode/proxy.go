@@ -7,6 +7,8 @@ import (
 	"os"
 	"os/signal"
 	"slices"
+	"strconv"
+	"strings"
 	"syscall"
 	"time"
 
@@ -36,7 +38,7 @@ need the epoch.
 
 {key} is a name, which appears in the cluster and the log. {secret} is for sessions in
 memory: it is hashed, a response can create it, and it excludes --sqlite and --callback.
-A fixed key, such as "main", elects one replica that gets all requests.
+The fixed key "main" elects one replica, the leader, which gets all requests.
 
 With --sqlite, the Leasenode-Database header names a SQLite file that follows the key, and
 a response leaves only when the commits before it are stored. The files are in TMPDIR. S3
@@ -48,13 +50,18 @@ killed if the proxy dies, or if it responds to nothing for --hang-timeout. Unles
 of its own processes listens on the port, on Linux, nothing proves that a failed application
 has stopped, so its keys must expire.
 
+With --key main and no --callback, COMMAND runs only while its replica leads, as under "lock".
+It also gets LEASENODE_EPOCH and, with --sqlite, LEASENODE_DATABASE, which it must open as
+it starts. If it exits, hangs or is fenced, it starts again, here or on a standby. To stop it,
+the proxy sends SIGTERM, and SIGKILL after --drain-timeout. See docs/guides/proxy.md.
+
 On SIGTERM or SIGINT, the proxy fails /readyz, serves for --shutdown-delay, hands over the
 keys, sends COMMAND SIGTERM, and waits for it to exit. A second signal abandons all that.
 SIGHUP reloads the certificates.`,
 		Example: `  leasenode proxy --service orders --listen :8080 --key '/tenants/{key}/' --keyless /login -- node app.js
   leasenode proxy --service notes --listen :8080 --key '/tenants/{key}/' --sqlite s3://bucket/notes -- python app.py
   leasenode proxy --service orders --listen :8080 --key 'X-Tenant: {key}' --upstream 127.0.0.1:3000
-  leasenode proxy --service wiki --listen :8080 --key main -- node app.js`,
+  leasenode proxy --service wiki --listen :8080 --key main --sqlite s3://bucket/wiki -- node app.js`,
 	}
 
 	flags := cmd.Flags()
@@ -66,6 +73,9 @@ SIGHUP reloads the certificates.`,
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		if len(args) > 0 && cmd.ArgsLenAtDash() != 0 {
 			return usagef(`proxy requires "--" before the command`)
+		}
+		if err := checkProxiedCommand(args, c); err != nil {
+			return a.commandExit(err)
 		}
 		a.queueDiagnostics(a.printDropped)
 		reload := make(chan os.Signal, 1)
@@ -112,7 +122,7 @@ func defineProxyFlags(flags *pflag.FlagSet, c *proxy.Config) {
 	flags.StringArrayVar(&c.Keys, "key", nil,
 		"where a request has its key: '/tenants/{key}/', 'X-Tenant: {key}', '?room={key}' or '{key}.example.com'; "+
 			"write {secret} for a session ID, as in 'Cookie: sid={secret}'; can be repeated; "+
-			"or a fixed key for all requests, such as main")
+			"or main, to send all requests to one leader")
 	flags.StringArrayVar(&c.Keyless, "keyless", nil,
 		"requests that any replica may serve if they have no key: /login, /static/, 'POST /mcp', or / for all; "+
 			"can be repeated")
@@ -136,7 +146,7 @@ func defineProxyFlags(flags *pflag.FlagSet, c *proxy.Config) {
 	flags.DurationVar(&c.IdleTimeout, "idle-timeout", 0,
 		"how long a key is kept without a request (0 or default: 5m, or no limit with --no-balance)")
 	flags.DurationVar(&c.DrainTimeout, "drain-timeout", c.DrainTimeout,
-		"how long a key that has to move waits for its requests before it cuts them")
+		"how long a key that has to move waits for its requests before it cuts them, and then for a leader's COMMAND to exit")
 	flags.DurationVar(&c.GracePeriod, "grace-period", c.GracePeriod,
 		"how long an application without --callback has to save a key after a connection is cut")
 	flags.DurationVar(&c.ShutdownDelay, "shutdown-delay", c.ShutdownDelay,
@@ -156,11 +166,22 @@ func defineProxyFlags(flags *pflag.FlagSet, c *proxy.Config) {
 		"listen address for /metrics, /livez and /readyz; empty disables")
 }
 
+// checkProxiedCommand rejects a command that cannot work. A standby would otherwise find out only when it has to lead.
+func checkProxiedCommand(args []string, c proxy.Config) error {
+	if len(args) == 0 {
+		return nil
+	}
+	if database := envName("database"); c.SQLite == "" && strings.Contains(strings.Join(args, " "), database) {
+		return usagef("the command names %s, which requires --sqlite", database)
+	}
+	return supervisor.CheckExecutable(args[0])
+}
+
 // proxiedCommand returns the function with which the proxy runs the application, until it exits. The proxy cancels
 // the context p.Terminate to have the application sent SIGTERM, and p.Kill to have it killed.
 //
-// Package supervisor runs it under a guard process, which also kills it if the proxy dies, or is paused for
-// maxPause.
+// Package supervisor runs it under a guard process, which also kills it if the proxy dies. The guard stops it before its
+// lease expires or, if it has none, when the proxy is paused for maxPause.
 func (a *app) proxiedCommand(args []string, maxPause time.Duration) func(proxy.Process) error {
 	return func(p proxy.Process) error {
 		// Without standard input, the application does not get the terminal, and Ctrl-C reaches the proxy.
@@ -175,11 +196,17 @@ func (a *app) proxiedCommand(args []string, maxPause time.Duration) func(proxy.P
 			// until then, so Grace is short. It does not limit a shutdown after SIGTERM.
 			Grace: 100 * time.Millisecond,
 		}
+		var permission supervisor.Lease = supervisor.Watchdog(maxPause)
+		if p.Lease != nil {
+			permission = p.Lease
+			command.Env = withGrant(command.Env, p.Grant)
+			command.Margin, command.Grace = p.Margin, p.Margin/2 // as in "leasenode lock"
+		}
 		// The application gets none of the proxy's own signals, only a SIGTERM when terminate is called.
 		signals, terminate := supervisor.Terminator()
 		unbind := context.AfterFunc(p.Terminate, terminate)
 		defer unbind()
-		err := command.Supervise(p.Kill, maxPause, signals)
+		err := command.Supervise(p.Kill, permission, signals)
 
 		// Dying from the SIGTERM that the proxy has sent is a clean exit.
 		exit, exited := errors.AsType[*supervisor.ExitError](err)
@@ -188,6 +215,16 @@ func (a *app) proxiedCommand(args []string, maxPause time.Duration) func(proxy.P
 		}
 		return err
 	}
+}
+
+// withGrant sets the variables of a leader's command. It gets no database that the proxy has merely inherited.
+func withGrant(env []string, g proxy.Grant) []string {
+	database := envName("database") + "="
+	env = slices.DeleteFunc(env, func(variable string) bool { return strings.HasPrefix(variable, database) })
+	if g.Database != "" {
+		env = append(env, database+g.Database)
+	}
+	return append(env, envName("epoch")+"="+strconv.FormatUint(g.Lease.Epoch(), 10))
 }
 
 // untilSecondSignal returns the result of run, or an error at the second SIGTERM or SIGINT. The first needs no

@@ -11,25 +11,22 @@ import (
 
 // idle lets ten minutes pass without a response, starting at time 0. oldestBlocked is when a request was sent that
 // waits for its slow client throughout, or core.Never if there is none.
-func idle(c *core.Core, oldestBlocked time.Duration) core.Health {
+func idle(c *core.Monitor, oldestBlocked time.Duration) core.Health {
 	for now := time.Second; now < 10*time.Minute; now += core.TickInterval {
 		c.Tick(now, core.Activity{OldestBlocked: oldestBlocked})
 	}
 	return c.Health()
 }
 
-// An application counts as hung if it sends nothing for HangTimeout. The exceptions are that it is still starting, that
-// the proxy is exiting, or that a slow client may be occupying it. Such a client explains the silence only if its
-// request is about as old as the application's last response, here at time 0.
+// An application counts as hung if it sends nothing for HangTimeout. The exceptions are that it is still starting, or
+// that a slow client may be occupying it. Such a client explains the silence only if its request is about as old as the
+// application's last response, here at time 0.
 func TestSilenceIsAHangOnlyWithoutAnotherExplanation(t *testing.T) {
-	c := core.New(core.Config{HangTimeout: time.Minute})
+	c := core.NewMonitor(time.Minute)
 	require.Equal(t, core.Starting, idle(&c, core.Never))
 	c.CheckPassed() // a successful health check
 	require.Equal(t, core.Healthy, idle(&c, 0), "a client has been slow since the last response")
 	require.Equal(t, core.Hung, idle(&c, 10*time.Second), "that client came later")
-	c.CheckPassed()
-	c.Enter(core.Exiting, 0)
-	require.Equal(t, core.Healthy, idle(&c, core.Never))
 }
 
 func TestQuarantineIsDividedAmongTheSuspects(t *testing.T) {

@@ -23,8 +23,8 @@ const (
 	Hung    // it has not responded to anything for the hang timeout
 )
 
-// monitor decides whether the application has hung or failed.
-type monitor struct {
+// Monitor decides whether one run of the application has hung or failed.
+type Monitor struct {
 	hangTimeout time.Duration
 
 	health      Health
@@ -33,14 +33,17 @@ type monitor struct {
 	silentFor   time.Duration // how long the application has sent nothing
 }
 
+// NewMonitor returns the monitor of an application that is starting, and may later be silent for hangTimeout.
+func NewMonitor(hangTimeout time.Duration) Monitor { return Monitor{hangTimeout: hangTimeout} }
+
 // Health returns the state of the application.
-func (m monitor) Health() Health { return m.health }
+func (m Monitor) Health() Health { return m.health }
 
 // Silent reports whether the application has missed a health check, and has sent nothing else.
-func (m monitor) Silent() bool { return m.silentFor >= silenceOnset }
+func (m Monitor) Silent() bool { return m.silentFor >= silenceOnset }
 
 // CheckPassed records a successful health check.
-func (m *monitor) CheckPassed() {
+func (m *Monitor) CheckPassed() {
 	if m.health != Failing || !m.lastFailed {
 		m.health = Healthy
 	}
@@ -49,7 +52,7 @@ func (m *monitor) CheckPassed() {
 }
 
 // CheckFailed records a failed health check. One that is only queued behind other requests has not failed.
-func (m *monitor) CheckFailed() {
+func (m *Monitor) CheckFailed() {
 	if m.health == Healthy && m.lastFailed {
 		m.health = Failing
 	}
@@ -65,8 +68,8 @@ type Activity struct {
 	OldestBlocked time.Duration
 }
 
-// tick updates the health once per TickInterval. Time in which a slow client explains the silence does not count.
-func (m *monitor) tick(now time.Duration, a Activity) {
+// Tick updates the health once per TickInterval. Time in which a slow client explains the silence does not count.
+func (m *Monitor) Tick(now time.Duration, a Activity) {
 	if m.health == Starting {
 		return
 	}
@@ -88,6 +91,6 @@ func (m *monitor) tick(now time.Duration, a Activity) {
 //
 // For example, the last response was at 10 s. A slow upload that began at 9 s excuses the silence. One that
 // began at 20 s does not, or a steady supply of slow uploads would hide a real hang forever.
-func (m monitor) waitsForClient(a Activity) bool {
+func (m Monitor) waitsForClient(a Activity) bool {
 	return a.OldestBlocked <= m.respondedAt+silenceOnset
 }

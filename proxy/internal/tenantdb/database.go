@@ -26,6 +26,8 @@ type Database struct {
 	lease   *holder.Lease
 	copy    *local.Copy
 	log     *slog.Logger
+	// attachedEarly means that the copy is attached before the application gets it, instead of at its acceptance.
+	attachedEarly bool
 
 	wanted context.Context // ends at [Manager.Abandon]
 	// The context d.usable ends when no more commits will be stored. d.fail(cause) ends it.
@@ -89,6 +91,10 @@ func (d *Database) BeginRequest(ctx context.Context) error {
 
 // EndRequest ends what [Database.BeginRequest] began.
 func (d *Database) EndRequest() { d.requests.Release(1) }
+
+// Used reports whether the application has read the database. For a new one that was opened with
+// [Manager.OpenTentatively], [Database.Accept] must have succeeded.
+func (d *Database) Used() bool { return d.copy.Used() }
 
 // unusedSuccesses is how many successful responses suggest that the application should have opened its database.
 const unusedSuccesses = 5

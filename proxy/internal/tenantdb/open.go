@@ -38,11 +38,17 @@ func (m *Manager) OpenTentatively(ctx context.Context, held *holder.Lease) (*Dat
 	return m.openAs(ctx, held, tentative)
 }
 
-type acceptance bool
+// OpenTentativelyInWAL is like [Manager.OpenTentatively], but a new database is already in WAL mode, as a restored one is.
+func (m *Manager) OpenTentativelyInWAL(ctx context.Context, held *holder.Lease) (*Database, error) {
+	return m.openAs(ctx, held, tentativeInWAL)
+}
+
+type acceptance uint8
 
 const (
-	tentative       acceptance = false
-	alreadyAccepted acceptance = true
+	tentative acceptance = iota
+	tentativeInWAL
+	alreadyAccepted
 )
 
 func (m *Manager) openAs(ctx context.Context, held *holder.Lease, a acceptance) (*Database, error) {
@@ -131,7 +137,8 @@ func (m *Manager) restore(ctx context.Context, d *Database, a acceptance) error 
 	d.objects.Catalog = r.intact(d.objects.Catalog)
 
 	d.copy = local.NewCopy(dir, d.epoch(), d.objects.Head())
-	if len(d.chain) > 0 {
+	d.attachedEarly = len(d.chain) > 0 || a == tentativeInWAL
+	if d.attachedEarly {
 		d.storedState, err = d.copy.Attach(ctx)
 		if err != nil {
 			return errors.Join(err, d.copy.Close())
@@ -210,7 +217,7 @@ func (d *Database) isStoring() bool {
 
 // run stores the database from its acceptance until it closes or fails.
 func (d *Database) run() {
-	if len(d.chain) == 0 {
+	if !d.attachedEarly {
 		await(d.usable, d.accepted)
 	} else if err := d.copy.AssistCheckpoints(d.usable, d.accepted); err != nil {
 		d.failLocally(err)
@@ -235,7 +242,7 @@ func (d *Database) run() {
 // prepareToStore marks the version that was restored, so that later owners ignore any upload that the previous owner
 // completes too late. A tenant without objects needs no marker before its first upload; see [Database.storeFirstSnapshot].
 func (d *Database) prepareToStore() (err error) {
-	if len(d.chain) == 0 {
+	if !d.attachedEarly {
 		ctx, cancel := context.WithTimeout(d.usable, d.manager.config.Timeout)
 		defer cancel()
 		d.storedState, err = d.copy.Attach(ctx)

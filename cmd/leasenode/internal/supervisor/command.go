@@ -32,43 +32,35 @@ type Lease interface {
 	Ended() bool
 }
 
-// Supervise is like [Command.Run], but without a lease. It is for "leasenode proxy", whose command works on many keys.
-// The command is killed when ctx ends, and stopped if this process does not respond to the guard for maxPause.
-// Supervise does not use c.Print.
-func (c Command) Supervise(ctx context.Context, maxPause time.Duration, signals *Signals) error {
-	c.Print = func(string, ...any) {} // its messages are about a lease
-	_, err := c.Run(watchdog{ctx: ctx, name: c.Args[0], maxPause: maxPause}, signals)
-	if _, stopped := errors.AsType[*StoppedError](err); stopped {
-		cause := context.Cause(ctx)
-		if cause == nil {
-			cause = fmt.Errorf("its supervisor was paused for %v", maxPause)
-		}
-		return fmt.Errorf("%s was terminated: %w", c.Args[0], cause)
+// Supervise is like [Command.Run], but also kills the command when ctx ends. It is for "leasenode proxy", and does not
+// use c.Print.
+func (c Command) Supervise(ctx context.Context, l Lease, signals *Signals) error {
+	c.Print = func(string, ...any) {} // its messages are about "leasenode lock"
+	c.kill = ctx.Done()
+	_, err := c.Run(l, signals)
+	if _, stopped := errors.AsType[*StoppedError](err); !stopped {
+		return err
 	}
-	return err
-}
-
-// watchdog stands in for the [Lease] in Supervise. Whenever the guard asks, it says that maxPause remains. So the
-// guard's deadline passes only if this process has not responded for that long.
-type watchdog struct {
-	ctx      context.Context
-	name     string
-	maxPause time.Duration
-}
-
-func (w watchdog) Key() string              { return w.name }
-func (w watchdog) Epoch() uint64            { return 0 }
-func (w watchdog) Context() context.Context { return w.ctx }
-func (w watchdog) Remaining() time.Duration { return w.maxPause }
-func (w watchdog) Ended() bool              { return w.ctx.Err() != nil }
-
-// Check reports the lease as lost once ctx has ended. A lost lease makes the guard kill the command immediately.
-func (w watchdog) Check() error {
-	if w.Ended() {
-		return &lease.FencedError{Reason: lease.ReasonLost}
+	cause := context.Cause(ctx)
+	if maxPause, isWatchdog := l.(Watchdog); isWatchdog && cause == nil {
+		cause = fmt.Errorf("its supervisor was paused for %v", time.Duration(maxPause))
 	}
-	return nil
+	if cause == nil {
+		return err
+	}
+	return fmt.Errorf("%s was terminated: %w", c.Args[0], cause)
 }
+
+// Watchdog stands in for the [Lease] of a command that works on many keys. Whenever the guard asks, it says that this
+// much time remains. So the command is stopped only if this process has not responded to the guard for that long.
+type Watchdog time.Duration
+
+func (Watchdog) Key() string                { return "the application" }
+func (Watchdog) Epoch() uint64              { return 0 }
+func (Watchdog) Context() context.Context   { return context.Background() }
+func (w Watchdog) Remaining() time.Duration { return time.Duration(w) }
+func (Watchdog) Check() error               { return nil }
+func (Watchdog) Ended() bool                { return false }
 
 // Command is a command to run while a lease is held.
 type Command struct {
@@ -85,6 +77,8 @@ type Command struct {
 	Name string
 	// Print reports problems to the user. It must not block.
 	Print func(format string, args ...any)
+
+	kill <-chan struct{} // see Supervise
 }
 
 // ExitError carries the exit code for lock. If Err is nil, it is the command's own exit code and

@@ -23,13 +23,17 @@ import (
 // cluster has already ended the lease, another owner may be running. The command is then killed immediately.
 // g.backstop computes the guard's time in either case.
 func (g *guardProcess) sendFence() time.Duration {
-	now := g.clock.Monotonic()
 	if g.fenceReason().Reason == lease.ReasonLost && g.lease.Ended() {
-		message{kind: msgKill}.send(g.toGuard)
-		return g.backstop.leftAfterLoss(now)
+		return g.sendKill()
 	}
 	message{kind: msgFence}.send(g.toGuard)
-	return g.backstop.left(now)
+	return g.backstop.left(g.clock.Monotonic())
+}
+
+// sendKill tells the guard to kill the command immediately, and returns how long it has for that.
+func (g *guardProcess) sendKill() time.Duration {
+	message{kind: msgKill}.send(g.toGuard)
+	return g.backstop.leftAfterLoss(g.clock.Monotonic())
 }
 
 // reportFence prints, once, why the command is being stopped.

@@ -47,7 +47,7 @@ func (g *guardProcess) run(signals *Signals) error {
 	defer g.relay.probe.stop()
 
 	var guardOverdue <-chan time.Time // fires if the guard takes too long to end a fenced command
-	fenced := g.lease.Context().Done()
+	fenced, kill := g.lease.Context().Done(), g.command.kill
 	for {
 		// The relay holds each signal back briefly, so that it has time to reach the probe. Send those that are due.
 		nextFlush := g.relay.flush(g.clock.Monotonic(), jobs.terminal, g.toGuard)
@@ -73,6 +73,10 @@ func (g *guardProcess) run(signals *Signals) error {
 		case <-fenced:
 			fenced = nil // disables this case
 			timeLeft := g.sendFence()
+			guardOverdue = time.After(timeLeft)
+		case <-kill:
+			fenced, kill = nil, nil
+			timeLeft := g.sendKill()
 			guardOverdue = time.After(timeLeft)
 		case <-guardOverdue:
 			g.killOverdue()

@@ -1,0 +1,126 @@
+package proxy
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/leasenode/leasenode/holder"
+)
+
+// An application that knows nothing of leases loads its state and starts its timers when it starts. So with the fixed
+// key and no callbacks, the command runs only while its replica leads: each grant begins a run, whose start and exit
+// take the place of the two callbacks.
+
+// Why the leader's start is not complete, or has failed.
+const (
+	hintUnopened = "the application has not opened its database, so its writes would be lost; " +
+		"it must read the file that $LEASENODE_DATABASE names as it starts, or for GET / or --health"
+	hintPortTaken = "the command's port is taken; stop the process that listens there, or change --upstream"
+	hintForeign   = "the server on the command's port is not one of its processes, and could outlive the lease; " +
+		"stop that server or, for a container, run the proxy inside it"
+	hintEnded = "the application has ended during its start; its output says why"
+	hintWAL   = ". Its database is in WAL mode, and cannot change to another journal mode or be locked exclusively"
+)
+
+var (
+	errLeaving     = errors.New("the replica is shutting down, and does not wait for the command to start")
+	errExitUnknown = errors.New("the command's server may still be running")
+)
+
+// startCommand begins the run of a grant, and waits without a limit until its start is complete. After an error, the run
+// is over.
+func (p *proxy) startCommand(_ context.Context, l *holder.Lease, t *tenant) (err error) {
+	if err := context.Cause(p.staying); err != nil {
+		return err
+	}
+	t.run, err = p.startApplication(Grant{Lease: l, Margin: p.margin(), Database: t.header.Get(databaseHeader)})
+	if err != nil {
+		return failedStart(hintPortTaken, err)
+	}
+	p.Log.Info("starting the command", "epoch", l.Epoch(), "upstream", t.run.address)
+	began := p.now()
+	if err := p.awaitStart(l, t); err != nil {
+		p.stopCommand(t)
+		return err
+	}
+	p.Log.Info("the command has started", "epoch", l.Epoch(), "duration", (p.now() - began).Round(time.Millisecond))
+	return nil
+}
+
+// awaitStart waits until the command listens, passes its check, and has opened its database. It sets t.server.
+func (p *proxy) awaitStart(l *holder.Lease, t *tenant) error {
+	ctx, cancel := context.WithCancel(t.run.present)
+	defer cancel()
+	for _, condition := range []context.Context{p.staying, l.Context(), t.databaseFailure()} {
+		unbind := context.AfterFunc(condition, cancel)
+		defer unbind()
+	}
+
+	if t.run.vitals.awaitHealthy(ctx) {
+		t.server = t.run.beginServer()
+		if errors.Is(t.server.identifyErr, errForeignServer) {
+			return failedStart(hintForeign, errForeignServer)
+		}
+		unbind := context.AfterFunc(t.server.alive, cancel)
+		defer unbind()
+		if t.awaitDatabaseUse(ctx) {
+			return nil
+		}
+	}
+
+	if err := cmp.Or(context.Cause(p.staying), l.Check()); err != nil {
+		return err
+	}
+	if err := context.Cause(t.databaseFailure()); err != nil {
+		return fmt.Errorf("%w: %w", errNoDatabase, err)
+	}
+	if t.database != nil {
+		return failedStart(hintEnded+hintWAL, nil)
+	}
+	return failedStart(hintEnded, nil)
+}
+
+// awaitDatabaseUse returns true when the application has opened the tenant's database, if there is one, or false when
+// ctx ends. An application that has not may be writing to another file.
+func (t *tenant) awaitDatabaseUse(ctx context.Context) bool {
+	if t.database != nil && !t.database.Used() {
+		t.run.setMissing(startError{hintUnopened, fmt.Errorf("%s is unused", t.database.Path())})
+		defer t.run.setMissing(startError{})
+		t.run.tasks.Go(t.server.getHomePage)
+		for !t.database.Used() && ctx.Err() == nil {
+			await(ctx, time.After(retryInterval))
+		}
+	}
+	return ctx.Err() == nil
+}
+
+// getHomePage sends "GET /", because many servers open their database only for a request.
+func (s *appServer) getHomePage() {
+	ctx, cancel := context.WithTimeout(s.alive, s.app.HangTimeout)
+	defer cancel()
+	_, _ = s.app.send(ctx, s.upstream, s.app.newRequest(http.MethodGet, "/"))
+}
+
+func failedStart(hint string, cause error) error {
+	return fmt.Errorf("%w: %w", errStartFailed, startError{hint, cause})
+}
+
+// stopCommand ends the tenant's run. The command gets SIGTERM, and SIGKILL after the drain timeout.
+func (p *proxy) stopCommand(t *tenant) {
+	run := t.run
+	if !run.isGone() {
+		p.Log.Info("stopping the command")
+	}
+	run.terminate()
+	if !run.awaitExit(p.DrainTimeout) {
+		run.kill(fmt.Errorf("it has not exited within %v of SIGTERM (--drain-timeout)", p.DrainTimeout))
+	}
+	// A process that is blocked in the kernel survives SIGKILL. See [instance.closeTenant] for that case.
+	if run.awaitExit(maxRetireTime) && run.commandErr != nil {
+		p.Log.Warn("the command has failed", "error", run.commandErr)
+	}
+}
