@@ -143,6 +143,7 @@ test-images: test-binaries ## test the container images and deploy/compose; need
 .PHONY: test-kubernetes
 test-kubernetes: test-binaries image-files ## install Kubernetes and execute its guide (Debian); needs root; ARGS="-run TestGuide/disruptions"
 	.ci/install kubernetes
+	.ci/install compat # for ntfy
 	CGO_ENABLED=0 $(GO) build -o $(TEST_BIN)/ ./deploy/compose/demo
 	$(GO) build -C deploy/kubernetes/charttest -o $(TEST_BIN)/ ./certmanager
 	@cd deploy/kubernetes/charttest && $(GO_TEST) -exec="$$PWD/with-cluster" ./guidetest -count=1 -v -parallel 4 -timeout 40m $(ARGS)

@@ -54,6 +54,7 @@ func TestGuide(test *testing.T) {
 	t.in("orders")
 
 	t.run("disruptions", func(t terminal) { testDisruptions(t.in("default")) }) // alone, because it measures time
+	t.run("leader", func(t terminal) { testLeader(t.in("leader")) })            // alone, because no request may time out
 	t.run("procedures", func(t terminal) {
 		for name, scenario := range map[string]func(terminal){
 			"helm":               testHelm,
