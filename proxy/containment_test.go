@@ -456,7 +456,7 @@ func TestDiskThatManyTenantsFillShedsOnlyTheLargest(t *testing.T) {
 		s.config.NoBalance = true
 		r := s.startWithDisk(24 << 20)
 		r.write("a")
-		for _, key := range seededKeys() {
+		for _, key := range []string{"k1", "k2", "k3"} {
 			r.get("/t/" + key + "/grow")
 		}
 		time.Sleep(2 * time.Second)

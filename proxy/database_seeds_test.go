@@ -29,7 +29,7 @@ var (
 // TestDatabaseSeeds runs clients against three replicas, with two faults at a time, until every fault has had an
 // effect. The seed does not determine the order of goroutines, so replay a failure with -count.
 func TestDatabaseSeeds(t *testing.T) {
-	for i := range cmp.Or(*seedCount, testsize.Pick[uint64](10, 2)) {
+	for i := range cmp.Or(*seedCount, testsize.Pick[uint64](12, 3)) {
 		seed := *firstSeed + i
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			simulateNotes(t, func(s *notesService) {
@@ -44,12 +44,11 @@ func TestDatabaseSeeds(t *testing.T) {
 type seededRun struct {
 	*notesService
 	seed uint64
+	keys []string
 	live [3]atomic.Pointer[notesReplica]
 	// readOnly counts the faults that want the clients to stop writing.
 	readOnly atomic.Int64
 }
-
-func seededKeys() []string { return []string{"k1", "k2", "k3"} }
 
 func pick[T any](random *rand.Rand, from []T) T { return from[random.IntN(len(from))] }
 
@@ -60,8 +59,18 @@ func upTo(random *rand.Rand, limit time.Duration) time.Duration {
 func (s *seededRun) run() {
 	random := rand.New(rand.NewPCG(s.seed, 0))
 	fork := func() *rand.Rand { return rand.New(rand.NewPCG(s.seed, random.Uint64())) }
-	if s.seed%2 == 0 {
+	s.keys = []string{"k1", "k2", "k3"}
+	faults := seededFaults()
+	switch s.seed % 3 {
+	case 0:
 		s.config.Callback = "/hook"
+		faults = append(faults, applicationCrash())
+	case 1:
+		faults = append(faults, applicationCrash())
+	case 2:
+		s.keys = []string{"main"}
+		s.runOnLeader(s.migration(taking(0)))
+		faults = append(faults, leaderFaults()...)
 	}
 	s.config.SQLiteTimeout = pick(random, []time.Duration{2 * time.Second, s.config.SQLiteTimeout})
 	s.config.ShutdownDelay = time.Second
@@ -75,7 +84,6 @@ func (s *seededRun) run() {
 		random := fork()
 		clients.Go(func() { s.clientLoop(running, random, id) })
 	}
-	faults := seededFaults()
 	random.Shuffle(len(faults), func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })
 	for half := range slices.Chunk(faults, (len(faults)+1)/2) {
 		n := nemesis{s, fork()}
@@ -85,7 +93,7 @@ func (s *seededRun) run() {
 	defer clients.Wait()
 	defer stop()
 
-	for _, key := range seededKeys() { // the service recovers without a restart
+	for _, key := range s.keys { // the service recovers without a restart
 		s.anyReplica(random).read(key)
 	}
 	for _, style := range styles() {
@@ -113,9 +121,8 @@ func (s *seededRun) anyReplica(random *rand.Rand) *notesReplica {
 
 // clientLoop keeps to one key, so that a key that is stuck does not stop the load on the others.
 func (s *seededRun) clientLoop(running context.Context, random *rand.Rand, id int) {
-	keys := seededKeys()
 	for n := 0; sleep(running, upTo(random, time.Second)); n++ {
-		request := noteRequest{key: keys[id%len(keys)], style: pick(random, styles())}
+		request := noteRequest{key: s.keys[id%len(s.keys)], style: pick(random, styles())}
 		if random.IntN(3) > 0 && s.readOnly.Load() == 0 {
 			request.note = fmt.Sprint(id, ".", n)
 		}
@@ -152,8 +159,52 @@ func seededFaults() []seededFault {
 		{"partition", nemesis.partition},
 		{"pause during an upload", nemesis.pause},
 		{"host lost", replacing((*notesReplica).loseHost)},
-		{"application crashed", replacing(func(r *notesReplica) { r.crash(errKilled) })},
 		{"shutdown", replacing(func(r *notesReplica) { r.signal() })},
+	}
+}
+
+func applicationCrash() seededFault {
+	return seededFault{"application crashed", replacing(func(r *notesReplica) { r.crash(errKilled) })}
+}
+
+// leaderFaults are those of a command that runs only on the leader.
+func leaderFaults() []seededFault {
+	return []seededFault{
+		{"command crashed", func(n nemesis, _ *notesReplica, _ string) bool { return n.crashRun() }},
+		{"slow start", restartingWith(taking(20 * time.Second))},
+		{"failing start", restartingWith(func(run *leaderRun) error {
+			sleep(run.ctx, time.Second)
+			return errKilled
+		})},
+		{"hung stop", func(n nemesis, r *notesReplica, key string) bool {
+			run := n.currentRun()
+			setStep(&n.program.stop, taking(time.Hour))
+			defer setStep(&n.program.stop, nil)
+			replacing(func(r *notesReplica) { r.signal() })(n, r, key)
+			<-r.exited
+			return run.Kill.Err() != nil
+		}},
+	}
+}
+
+func (n nemesis) crashRun() (wasRunning bool) {
+	run := n.currentRun()
+	defer run.crash(errKilled)
+	return run.ctx.Err() == nil
+}
+
+// restartingWith crashes the command, and puts step in the middle of its starts for a while.
+func restartingWith(step leaderStep) func(nemesis, *notesReplica, string) bool {
+	return func(n nemesis, _ *notesReplica, _ string) bool {
+		var taken atomic.Bool
+		setStep(&n.program.start, n.migration(func(run *leaderRun) error {
+			taken.Store(true)
+			return step(run)
+		}))
+		defer setStep(&n.program.start, n.migration(taking(0)))
+		n.crashRun()
+		time.Sleep(upTo(n.random, 2*n.config.TTL))
+		return taken.Load()
 	}
 }
 
@@ -164,7 +215,7 @@ func (n nemesis) injectAll(faults []seededFault) {
 		effective := false
 		for attempt := 0; attempt < maxAttempts && !effective; attempt++ {
 			time.Sleep(upTo(n.random, 2*time.Second))
-			key := pick(n.random, seededKeys())
+			key := pick(n.random, n.keys)
 			if owner := n.owner(key); owner != nil {
 				n.Logf("%s %s: %s, the owner of %s", time.Now().Format("04:05.000"), fault.name, owner.name, key)
 				effective = fault.inject(n, owner, key)
@@ -241,7 +292,7 @@ func (n nemesis) partition(r *notesReplica, key string) bool {
 
 // rejectDeletes moves the key, because a new epoch turns the files of the last one into garbage.
 func (n nemesis) rejectDeletes(r *notesReplica, key string) bool {
-	heal := n.everywhere("delete data/k", reject)
+	heal := n.everywhere("delete data/"+key, reject)
 	n.partition(r, key)
 	return heal() > 0
 }

@@ -112,7 +112,7 @@ func (a *notesApp) execute(r *http.Request) string {
 	}
 	var tables int
 	var list string
-	err = db.QueryRow("SELECT count(*) FROM sqlite_schema").Scan(&tables)
+	err = db.QueryRow("SELECT count(*) FROM sqlite_schema WHERE name = 'notes'").Scan(&tables)
 	if tables > 0 {
 		err = db.QueryRow("SELECT group_concat(body, ' ') FROM notes").Scan(&list)
 	}

@@ -67,6 +67,7 @@ type service struct {
 	neverStepAside bool
 	// workers limits the connections that an application accepts, unless it is 0.
 	workers int
+	program leaderProgram
 	clock   lease.Clock
 	started int
 	tasks   sync.WaitGroup
@@ -211,8 +212,8 @@ func (s *service) launch(threads int, store *leasetest.Faulty) *replica {
 
 var errKilled = errors.New("killed")
 
-// runApplication closes its port at SIGTERM, and exits when its handlers have returned.
-func (r *replica) runApplication(p proxy.Process) error {
+// listen starts the application's server.
+func (r *replica) listen() (net.Listener, *http.Server) {
 	listener, _ := r.s.Listen("tcp", r.name+":82")
 	if r.s.workers > 0 {
 		listener = netutil.LimitListener(listener, r.s.workers)
@@ -221,6 +222,15 @@ func (r *replica) runApplication(p proxy.Process) error {
 	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetUnencryptedHTTP2(true)
 	r.s.tasks.Go(func() { _ = server.Serve(listener) })
+	return listener, server
+}
+
+// runApplication closes its port at SIGTERM, and exits when its handlers have returned.
+func (r *replica) runApplication(p proxy.Process) error {
+	if p.Lease != nil {
+		return r.runLeader(p)
+	}
+	listener, server := r.listen()
 	defer server.Close()
 	defer r.crash(nil)
 	context.AfterFunc(p.Kill, func() { r.crash(errKilled) })

@@ -3,11 +3,11 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"os/signal"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -199,7 +199,7 @@ func (a *app) proxiedCommand(args []string, maxPause time.Duration) func(proxy.P
 		var permission supervisor.Lease = supervisor.Watchdog(maxPause)
 		if p.Lease != nil {
 			permission = p.Lease
-			command.Env = withGrant(command.Env, p.Grant)
+			command.Env = append(withDatabase(command.Env, p.Database), envName("epoch")+"="+fmt.Sprint(p.Lease.Epoch()))
 			command.Margin, command.Grace = p.Margin, p.Margin/2 // as in "leasenode lock"
 		}
 		// The application gets none of the proxy's own signals, only a SIGTERM when terminate is called.
@@ -217,14 +217,14 @@ func (a *app) proxiedCommand(args []string, maxPause time.Duration) func(proxy.P
 	}
 }
 
-// withGrant sets the variables of a leader's command. It gets no database that the proxy has merely inherited.
-func withGrant(env []string, g proxy.Grant) []string {
-	database := envName("database") + "="
-	env = slices.DeleteFunc(env, func(variable string) bool { return strings.HasPrefix(variable, database) })
-	if g.Database != "" {
-		env = append(env, database+g.Database)
+// withDatabase sets LEASENODE_DATABASE in env. If path is empty, it removes any value that the proxy has inherited.
+func withDatabase(env []string, path string) []string {
+	assignment := envName("database") + "="
+	env = slices.DeleteFunc(env, func(variable string) bool { return strings.HasPrefix(variable, assignment) })
+	if path == "" {
+		return env
 	}
-	return append(env, envName("epoch")+"="+strconv.FormatUint(g.Lease.Epoch(), 10))
+	return append(env, assignment+path)
 }
 
 // untilSecondSignal returns the result of run, or an error at the second SIGTERM or SIGINT. The first needs no

@@ -62,6 +62,9 @@ const hang = 0
 func startProxy(t *testing.T, cluster *testcluster.Cluster, flags ...string) *proxied {
 	t.Helper()
 	p := launchProxy(t, cluster, flags...)
+	if slices.Contains(flags, supervisedScript) {
+		p.pids() // the port must be free until the command starts
+	}
 	p.listen()
 	p.awaitReady()
 	return p
@@ -99,7 +102,10 @@ func launchProxyIn(t *testing.T, cluster *testcluster.Cluster, tempDir string, f
 		"proxy", "--endpoints", strings.Join(cluster.Endpoints(), ","), "--health", "/health", "--service", "tenants",
 		"--listen", listenAddr, "--metrics-addr", metricsAddr, "--upstream", upstreamAddr, "--shutdown-delay", "0", "--ttl", "10s",
 	}, flags...)...)
-	p.await("the proxy is not ready", func() bool { return strings.HasPrefix(p.get(p.metrics+"/readyz"), "503") })
+	p.await("the proxy runs", func() bool { return p.get(p.metrics+"/livez") == "200 ok\n" })
+	if !slices.Contains(flags, fixedKeyFlag) { // a standby is ready without its application
+		require.Contains(t, p.get(p.metrics+"/readyz"), "503")
+	}
 	return p
 }
 
@@ -113,8 +119,10 @@ func (p *proxied) awaitReady() {
 // supervised appends a command to the flags of a proxy. The command starts a daemon, which is a child in a session of
 // its own, and prints both PIDs for [proxied.pids].
 func supervised(flags ...string) []string {
-	return append(flags, "--", "sh", "-c", "setsid sleep 1000 & echo $$ $!; wait")
+	return append(flags, "--", "sh", "-c", supervisedScript)
 }
+
+const supervisedScript = "setsid sleep 1000 & echo $$ $!; wait"
 
 func (p *proxied) pids() (command, daemon int) {
 	p.await("the command runs", func() bool {

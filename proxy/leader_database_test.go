@@ -1,0 +1,136 @@
+//go:build unix
+
+package proxy_test
+
+import (
+	"database/sql"
+	"errors"
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// query runs statements on the run's database, and returns the first value of the last one.
+func (run *leaderRun) query(statements string) (value string, err error) {
+	db, _ := sql.Open("sqlite", run.Database+"?_pragma=synchronous(OFF)")
+	defer db.Close()
+	err = db.QueryRow(statements).Scan(&value)
+	return value, err
+}
+
+// logStep commits a letter, and returns all letters so far.
+func (run *leaderRun) logStep(letter string) (string, error) {
+	return run.query("CREATE TABLE IF NOT EXISTS steps (letter); INSERT INTO steps VALUES ('" + letter + "'); " +
+		"SELECT group_concat(letter, '') FROM steps")
+}
+
+// migration returns a start with two commits, and middle between them. It checks that no earlier start was stored in part.
+func (s *notesService) migration(middle leaderStep) leaderStep {
+	return func(run *leaderRun) error {
+		steps, err := run.logStep("(")
+		if err != nil {
+			return err
+		}
+		assert.Regexp(s, `^(\(\)x?)*\($`, steps)
+		if err := errors.Join(middle(run), run.ctx.Err()); err != nil {
+			return err
+		}
+		_, err = run.logStep(")")
+		return err
+	}
+}
+
+func (s *notesService) runOnLeader(start leaderStep) {
+	s.config.Keys, s.config.Keyless = []string{"main"}, nil
+	setStep(&s.program.start, start)
+}
+
+func TestLeaderStartIsStoredTogetherOrNever(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		s.runOnLeader(s.migration(func(run *leaderRun) error {
+			sleep(run.ctx, 5*time.Second) // long enough for any upload
+			if run.Lease.Epoch()%2 == 1 {
+				return errKilled
+			}
+			return nil
+		}))
+		r := s.start()
+		for _, want := range []string{"()", "()()"} {
+			r.read("main")
+			steps, err := s.currentRun().query("SELECT group_concat(letter, '') FROM steps")
+			require.NoError(s, err)
+			require.Equal(s, want, steps)
+			s.currentRun().crash(errKilled)
+			time.Sleep(time.Second)
+		}
+		require.Contains(s, r.log.String(), "WAL mode")
+	})
+}
+
+func TestLeaderCommitsUntilItsExitAreStoredBeforeTheNextStart(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		s.runOnLeader(s.migration(taking(0)))
+		leader := s.start()
+		leader.read("main")
+		standby := s.start()
+		setStep(&s.program.stop, func(run *leaderRun) error {
+			time.Sleep(10 * time.Second)
+			_, err := run.logStep("x")
+			return err
+		})
+		require.NoError(s, leader.stop())
+		setStep(&s.program.stop, nil)
+		standby.read("main")
+		steps, err := s.currentRun().query("SELECT group_concat(letter, '') FROM steps")
+		require.NoError(s, err)
+		require.Equal(s, "()x()", steps)
+	})
+}
+
+func TestLeaderServesNothingUntilItHasOpenedItsDatabase(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		s.runOnLeader(nil)
+		leader, standby := s.start(), s.start()
+		for _, r := range []*notesReplica{leader, standby} {
+			status, text := r.fetchLine(s.Context(), noteRequest{key: "main", style: plain, note: "lost"})
+			require.Equal(s, http.StatusServiceUnavailable, status)
+			require.Contains(s, text, "$LEASENODE_DATABASE")
+		}
+		require.Contains(s, leader.log.String(), "$LEASENODE_DATABASE")
+
+		_, err := s.currentRun().query("PRAGMA user_version")
+		require.NoError(s, err)
+		require.Empty(s, standby.read("main"))
+		require.Len(s, s.runs(), 1)
+		s.runOnLeader(s.migration(taking(0)))
+	})
+}
+
+func TestLeaderThatOpensItsDatabaseOnlyForARequestStarts(t *testing.T) {
+	t.Setenv("TMPDIR", t.TempDir())
+	simulate(t, func(s *service) {
+		s.config.Keys, s.config.Keyless = []string{"main"}, nil
+		s.config.SQLite, s.databaseStore = "memory", &faultyStore{memoryStore: &memoryStore{objects: map[string]storedObject{}}}
+		s.application = http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			if r.Method == http.MethodGet {
+				_, _ = s.currentRun().query("PRAGMA user_version")
+			}
+		})
+		require.Equal(s, "200 ", s.start().get("/"))
+	})
+}
+
+// A program that needs another journal mode would otherwise work until its first handover.
+func TestLeaderFindsANewDatabaseInWALMode(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		s.runOnLeader(func(run *leaderRun) error {
+			mode, err := run.query("PRAGMA journal_mode")
+			assert.Equal(s, "wal", mode)
+			return err
+		})
+		s.start().read("main")
+	})
+}

@@ -1,0 +1,298 @@
+package proxy_test
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net/http"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/lease/leasetest"
+	"github.com/leasenode/leasenode/proxy"
+)
+
+// leaderProgram is the command of a service that runs it only on the leader. It checks that no two runs overlap.
+type leaderProgram struct {
+	// start runs before the program listens, and stop after SIGTERM. An error is its exit status.
+	start, stop atomic.Pointer[leaderStep]
+
+	mu   sync.Mutex
+	runs []*leaderRun
+}
+
+// leaderStep must return when run.ctx ends.
+type leaderStep func(run *leaderRun) error
+
+type leaderRun struct {
+	proxy.Process
+	replica *replica
+	ctx     context.Context // until it has exited, or is killed
+	crash   context.CancelCauseFunc
+	offset  time.Duration // see [service.clockOffset]
+}
+
+func setStep(step *atomic.Pointer[leaderStep], f leaderStep) { step.Store(&f) }
+
+func (run *leaderRun) take(step *atomic.Pointer[leaderStep]) error {
+	if f := step.Load(); f != nil && *f != nil {
+		return (*f)(run)
+	}
+	return nil
+}
+
+// taking returns a step that takes d, unless the run is killed.
+func taking(d time.Duration) leaderStep {
+	return func(run *leaderRun) error {
+		sleep(run.ctx, d)
+		return nil
+	}
+}
+
+// clockOffset changes when the lease clocks jump, as after a pause.
+func (s *service) clockOffset() time.Duration {
+	return s.clock.Monotonic() - time.Duration(time.Now().UnixNano())
+}
+
+func (s *service) runs() []*leaderRun {
+	s.program.mu.Lock()
+	defer s.program.mu.Unlock()
+	return slices.Clone(s.program.runs)
+}
+
+// currentRun returns the latest run.
+func (s *service) currentRun() *leaderRun {
+	runs := s.runs()
+	return runs[len(runs)-1]
+}
+
+// runLeader is one run of the program.
+func (r *replica) runLeader(p proxy.Process) error {
+	s := r.s
+	run := &leaderRun{Process: p, replica: r, offset: s.clockOffset()}
+	run.ctx, run.crash = context.WithCancelCause(r.running)
+	defer run.crash(nil)
+	s.program.mu.Lock()
+	for _, other := range s.program.runs {
+		overlaps := other.ctx.Err() == nil && other.offset == run.offset
+		assert.False(s, overlaps, "the command runs on %s and %s", other.replica.name, r.name)
+	}
+	s.program.runs = append(s.program.runs, run)
+	s.program.mu.Unlock()
+
+	terminated, terminate := context.WithCancel(run.ctx)
+	defer terminate()
+	s.tasks.Go(func() { run.guard(terminate) })
+	dies := context.AfterFunc(terminated, func() { run.crash(nil) }) // it has no handler for SIGTERM yet
+	if err := cmp.Or(run.take(&s.program.start), context.Cause(run.ctx)); err != nil || !dies() {
+		return err
+	}
+	listener, server := r.listen()
+	defer server.Close()
+	<-terminated.Done()
+	_ = listener.Close()
+	if run.ctx.Err() != nil {
+		return context.Cause(run.ctx)
+	}
+	return run.take(&s.program.stop)
+}
+
+// guard sends the signals, as package supervisor does.
+func (run *leaderRun) guard(terminate func()) {
+	context.AfterFunc(run.Terminate, terminate)
+	context.AfterFunc(run.Kill, func() { run.crash(errKilled) })
+	for run.Lease.Held() && run.ctx.Err() == nil {
+		sleep(run.Lease.Context(), 250*time.Millisecond)
+	}
+	terminate()
+	if !run.Lease.Ended() {
+		sleep(run.ctx, run.Margin/2)
+	}
+	run.crash(errKilled)
+}
+
+func TestLeaderAloneRunsTheCommand(t *testing.T) {
+	simulate(t, func(s *service) {
+		replicas := s.startElection()
+		time.Sleep(time.Minute)
+		require.Len(s, s.runs(), 1)
+		require.Same(s, replicas[0], s.currentRun().replica)
+		require.EqualValues(s, 1, s.currentRun().Lease.Epoch())
+		require.NoError(s, replicas[1].stop())
+		require.Len(s, s.runs(), 1)
+	})
+}
+
+func TestLeaderWithCallbacksHasWarmStandbys(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.config.Keys, s.config.Callback = []string{"main"}, "/hook"
+		leader, standby := s.start(), s.start()
+		require.Equal(s, "200 r1", standby.get("/"))
+		require.Equal(s, "200 r2", standby.get("/public/"))
+		require.Equal(s, 1, leader.keys())
+		require.Empty(s, s.runs())
+	})
+}
+
+func TestLeaderRejectsKeylessRequests(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.config.Keys = []string{"main"}
+		r := s.launch(1, leasetest.NewFaulty(s.memory))
+		require.ErrorContains(s, r.stop(), "only the leader runs the command")
+	})
+}
+
+func TestLeaderRunsAgainWithoutARequest(t *testing.T) {
+	const hangTimeout = 5 * time.Second
+	faults := map[string]func(*leaderRun){
+		"crash": func(run *leaderRun) { run.crash(errKilled) },
+		"hang": func(run *leaderRun) {
+			run.replica.handle("/", func(http.ResponseWriter, *http.Request) { <-run.ctx.Done() })
+		},
+		"closed port": func(run *leaderRun) {
+			listener, _ := run.replica.s.Listen("tcp", run.replica.name+":82") // replaces the program's
+			_ = listener.Close()
+		},
+		"fence": func(run *leaderRun) {
+			run.replica.store.Partition()
+			time.Sleep(run.replica.s.config.TTL)
+			run.replica.store.Heal()
+		},
+	}
+	for name, fault := range faults {
+		for _, standbys := range []int{0, 2} {
+			t.Run(name, func(t *testing.T) {
+				simulate(t, func(s *service) {
+					s.config.Keys, s.config.Keyless = []string{"main"}, nil
+					s.config.HangTimeout = hangTimeout
+					replicas := []*replica{s.start()}
+					for range standbys {
+						replicas = append(replicas, s.start())
+					}
+					first := s.currentRun()
+					fault(first)
+					time.Sleep(2 * hangTimeout)
+					require.Error(s, first.ctx.Err())
+					require.Len(s, s.runs(), 2)
+					for _, r := range replicas {
+						require.Equal(s, "200 "+s.currentRun().replica.name, r.get("/"))
+					}
+					require.Len(s, s.runs(), 2)
+				})
+			})
+		}
+	}
+}
+
+func TestLeaderStartHasNoTimeLimitAndSaysWhatIsMissing(t *testing.T) {
+	simulate(t, func(s *service) {
+		setStep(&s.program.start, taking(time.Hour))
+		s.config.Health = "/healthz"
+		s.config.Keys, s.config.Keyless = []string{"main"}, nil
+		leader, standby := s.start(), s.start()
+		requireHint := func(hint string) {
+			for _, r := range []*replica{leader, standby} {
+				response := r.get("/")
+				require.Contains(s, response, "503 ")
+				require.Contains(s, response, hint)
+			}
+			require.Contains(s, leader.log.String(), hint)
+		}
+		leader.handle("healthz", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNotFound) })
+		requireHint("must listen on --upstream, or else on $PORT")
+		time.Sleep(time.Hour)
+		requireHint("correct --health")
+
+		leader.handlers.Clear()
+		require.Equal(s, "200 r1", standby.get("/"))
+		require.Len(s, s.runs(), 1)
+	})
+}
+
+// The start of a broken release fails or never ends. A rollback must get the key from either.
+func TestLeaderOfABrokenReleaseIsReplacedByARollback(t *testing.T) {
+	for hint, broken := range map[string]leaderStep{
+		"has ended during its start": func(*leaderRun) error { return errors.New("exit code 1") },
+		"does not respond yet":       taking(time.Hour),
+	} {
+		t.Run(hint, func(t *testing.T) {
+			simulate(t, func(s *service) {
+				setStep(&s.program.start, func(run *leaderRun) error {
+					if run.replica.name == "r3" {
+						return nil
+					}
+					return broken(run)
+				})
+				s.config.Keys, s.config.Keyless = []string{"main"}, nil
+				replicas := []*replica{s.start(), s.start()}
+				require.Contains(s, replicas[1].get("/"), hint)
+				before := len(s.runs())
+				time.Sleep(time.Minute)
+				require.LessOrEqual(s, len(s.runs())-before, 2*60, "each replica backs off for at least a second")
+
+				good := s.start()
+				for _, r := range replicas {
+					require.Less(s, timed(func() { require.NoError(s, r.stop()) }), maxShutdownTime)
+				}
+				require.Equal(s, "200 r3", good.get("/"))
+			})
+		})
+	}
+}
+
+func TestLeaderThatLeavesDuringItsStartPassesItsRequestsOn(t *testing.T) {
+	simulate(t, func(s *service) {
+		setStep(&s.program.start, taking(time.Hour))
+		s.config.Keys, s.config.Keyless = []string{"main"}, nil
+		leader, _ := s.start(), s.start()
+		setStep(&s.program.start, nil)
+		waiting := leader.begin("/")
+		require.NoError(s, leader.stop())
+		require.Equal(s, "200 r2", <-waiting)
+	})
+}
+
+func TestLeaderGetsSIGTERMAfterItsRequestsAndSIGKILLAfterTheDrainTimeout(t *testing.T) {
+	simulate(t, func(s *service) {
+		replicas := s.startElection()
+		leader, run := replicas[0], s.currentRun()
+		setStep(&s.program.stop, taking(time.Hour))
+		request := leader.begin("/wait?12s")
+		leader.signal()
+		<-run.Terminate.Done()
+		require.Equal(s, "200 r1", <-request)
+
+		waiting := replicas[1].begin("/")
+		require.InDelta(s, s.config.DrainTimeout, timed(func() { <-run.ctx.Done() }), float64(100*time.Millisecond))
+		require.Regexp(s, "200 r[23]", <-waiting)
+		require.NoError(s, leader.stop())
+		setStep(&s.program.stop, nil)
+	})
+}
+
+// SIGKILL does not end a process that is blocked in the kernel.
+func TestLeaderThatSurvivesSIGKILLLosesItsLeaseByExpiry(t *testing.T) {
+	simulate(t, func(s *service) {
+		replicas := s.startElection()
+		unblock := make(chan struct{})
+		setStep(&s.program.stop, func(*leaderRun) error {
+			setStep(&s.program.stop, nil)
+			<-unblock
+			return nil
+		})
+		first := s.currentRun()
+		replicas[0].signal()
+		<-first.Kill.Done()
+		<-first.Lease.Context().Done()
+		time.Sleep(s.config.TTL / 2)
+		require.Len(s, s.runs(), 1, "the lease must not be released")
+		require.Regexp(s, "200 r[23]", replicas[1].get("/"))
+		close(unblock)
+	})
+}
