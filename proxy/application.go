@@ -72,7 +72,11 @@ type application struct {
 
 // startApplication begins a run, and makes it the proxy's latest. It fails if the command's port is taken.
 func (p *proxy) startApplication(grant Grant) (*application, error) {
-	address, err := p.freeUpstream()
+	address := p.Upstream
+	if last := p.app.Load(); last != nil && !last.exited.Load() {
+		address = last.address // on another port, a second server could start beside it
+	}
+	address, err := p.freeUpstream(address)
 	if err != nil {
 		return nil, err
 	}

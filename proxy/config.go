@@ -265,7 +265,7 @@ func isPath(s string) bool {
 // checkPorts fails if the port of the proxy or of its command is taken.
 func (c *Config) checkPorts() error {
 	if c.Command != nil {
-		upstream, err := c.listenUpstream()
+		upstream, err := c.listenUpstream(c.Upstream)
 		if err != nil {
 			return err
 		}
@@ -277,27 +277,27 @@ func (c *Config) checkPorts() error {
 	return nil
 }
 
-// freeUpstream returns the address for a run of the application. For a command, it must be free, or the proxy could
-// supervise one process and send requests to another.
-func (c *Config) freeUpstream() (string, error) {
+// freeUpstream returns address for a run of the application, or chooses one if that is empty. For a command, it must be
+// free, or the proxy could supervise one process and send requests to another.
+func (c *Config) freeUpstream(address string) (string, error) {
 	if c.Command == nil {
-		return c.Upstream, nil
+		return address, nil
 	}
-	upstream, err := c.listenUpstream()
+	upstream, err := c.listenUpstream(address)
 	if err != nil {
 		return "", err
 	}
-	return cmp.Or(c.Upstream, upstream.Addr().String()), upstream.Close()
+	return cmp.Or(address, upstream.Addr().String()), upstream.Close()
 }
 
-// listenUpstream listens where the command will, and chooses a port if none is configured.
+// listenUpstream listens where the command will, and chooses a port if address is empty.
 //
 // Another process could take that port before the command has started. To make this unlikely, the port
 // is above those that Linux assigns automatically, and derives from the process ID, so that proxies
 // that start together choose different ones.
-func (c *Config) listenUpstream() (net.Listener, error) {
-	if c.Upstream != "" {
-		listener, err := c.system.listen("tcp", c.Upstream)
+func (c *Config) listenUpstream(address string) (net.Listener, error) {
+	if address != "" {
+		listener, err := c.system.listen("tcp", address)
 		if err != nil {
 			return nil, fmt.Errorf("--upstream must be free for the command: %w", err)
 		}

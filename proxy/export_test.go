@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"context"
+	"os"
 	"time"
 
 	"github.com/leasenode/leasenode/internal/test/pipenet"
@@ -67,6 +68,11 @@ func (c *Config) SimulateStore(store objects.Store) {
 func (c *Config) SimulateFaults(dial dialFunc, disk tenantdb.Disk) {
 	c.system.dial = dial
 	c.system.disk = disk
+}
+
+// HideProcesses makes the search for the server's processes fail. Call it after Simulate.
+func (c *Config) HideProcesses() {
+	c.system.findServer = func(string) (func() bool, error) { return nil, os.ErrPermission }
 }
 
 // NeverStepAside hides all faults from the proxy's decisions about its health. Call it after Simulate.

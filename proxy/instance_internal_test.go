@@ -40,7 +40,7 @@ func TestResponseToAnAbandonedRequestIsASignOfLife(t *testing.T) {
 func TestUpstreamPortIsNotAnEphemeralOne(t *testing.T) {
 	c := &Config{system: newSystem()}
 	for range 2 { // the second finds its first choice taken
-		listener, err := c.listenUpstream()
+		listener, err := c.listenUpstream("")
 		require.NoError(t, err)
 		defer listener.Close()
 		const lastEphemeralPort = 60999 // Linux's default
@@ -77,4 +77,15 @@ func TestExchangeClosesItsResponseOnce(t *testing.T) {
 	require.NoError(t, response.Body.Close())
 	e.end(nil)
 	require.Equal(t, 1, body.closes)
+}
+
+// A server outside the command can survive it. With a new port for each run, the copies would multiply.
+func TestRunDoesNotAvoidThePortOfAServerThatMayHaveSurvived(t *testing.T) {
+	p := &proxy{Config: &Config{Command: func(Process) error { return nil }, system: newSystem()}}
+	survivor, err := p.listenUpstream("")
+	require.NoError(t, err)
+	defer survivor.Close()
+	p.app.Store(p.newApplication(survivor.Addr().String()))
+	_, err = p.startApplication(Grant{})
+	require.ErrorContains(t, err, "must be free")
 }

@@ -9,21 +9,24 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/proxy/internal/core"
 )
 
 // An application that knows nothing of leases loads its state and starts its timers when it starts. So with the fixed
 // key and no callbacks, the command runs only while its replica leads: each grant begins a run, whose start and exit
 // take the place of the two callbacks.
 
-// Why the leader's start is not complete, or has failed.
+// Why the leader's start is not complete, or has failed; see [startError].
 const (
 	hintUnopened = "the application has not opened its database, so its writes would be lost; " +
 		"it must read the file that $LEASENODE_DATABASE names as it starts, or for GET / or --health"
 	hintPortTaken = "the command's port is taken; stop the process that listens there, or change --upstream"
 	hintForeign   = "the server on the command's port is not one of its processes, and could outlive the lease; " +
 		"stop that server or, for a container, run the proxy inside it"
-	hintEnded = "the application has ended during its start; its output says why"
-	hintWAL   = ". Its database is in WAL mode, and cannot change to another journal mode or be locked exclusively"
+	hintEnded      = "the application has ended during its start; its output says why"
+	hintDatabase   = ". It must run as the proxy's user, and leave its database in WAL mode, without an exclusive lock"
+	hintPortClosed = "the application has closed its port; " +
+		"if it serves a temporary page while it starts, set --health to a path that fails until then"
 )
 
 var (
@@ -34,9 +37,6 @@ var (
 // startCommand begins the run of a grant, and waits without a limit until its start is complete. After an error, the run
 // is over.
 func (p *proxy) startCommand(_ context.Context, l *holder.Lease, t *tenant) (err error) {
-	if err := context.Cause(p.staying); err != nil {
-		return err
-	}
 	t.run, err = p.startApplication(Grant{Lease: l, Margin: p.margin(), Database: t.header.Get(databaseHeader)})
 	if err != nil {
 		return failedStart(hintPortTaken, err)
@@ -78,8 +78,11 @@ func (p *proxy) awaitStart(l *holder.Lease, t *tenant) error {
 	if err := context.Cause(t.databaseFailure()); err != nil {
 		return fmt.Errorf("%w: %w", errNoDatabase, err)
 	}
+	if t.server != nil && !t.run.isGone() {
+		return fmt.Errorf("%w: %w", errStartFailed, t.runError())
+	}
 	if t.database != nil {
-		return failedStart(hintEnded+hintWAL, nil)
+		return failedStart(hintEnded+hintDatabase, nil)
 	}
 	return failedStart(hintEnded, nil)
 }
@@ -87,22 +90,46 @@ func (p *proxy) awaitStart(l *holder.Lease, t *tenant) error {
 // awaitDatabaseUse returns true when the application has opened the tenant's database, if there is one, or false when
 // ctx ends. An application that has not may be writing to another file.
 func (t *tenant) awaitDatabaseUse(ctx context.Context) bool {
-	if t.database != nil && !t.database.Used() {
-		t.run.setMissing(startError{hintUnopened, fmt.Errorf("%s is unused", t.database.Path())})
-		defer t.run.setMissing(startError{})
-		t.run.tasks.Go(t.server.getHomePage)
-		for !t.database.Used() && ctx.Err() == nil {
-			await(ctx, time.After(retryInterval))
-		}
+	if t.database == nil || t.database.Used() {
+		return ctx.Err() == nil
+	}
+	t.run.setMissing(startError{hintUnopened, fmt.Errorf("%s is unused", t.database.Path())})
+	defer t.run.setMissing(startError{})
+	waiting, stopWaiting := context.WithCancel(ctx)
+	defer stopWaiting()
+	t.run.tasks.Go(func() { t.server.homePageLoop(waiting) })
+	for !t.database.Used() && ctx.Err() == nil {
+		await(ctx, time.After(retryInterval))
 	}
 	return ctx.Err() == nil
 }
 
-// getHomePage sends "GET /", because many servers open their database only for a request.
-func (s *appServer) getHomePage() {
-	ctx, cancel := context.WithTimeout(s.alive, s.app.HangTimeout)
-	defer cancel()
-	_, _ = s.app.send(ctx, s.upstream, s.app.newRequest(http.MethodGet, "/"))
+// homePageLoop sends "GET /" until ctx ends, because many servers open their database only for a request. It does not
+// cancel the request that has made the server do that.
+func (s *appServer) homePageLoop(ctx context.Context) {
+	for ctx.Err() == nil {
+		request, cancel := context.WithTimeout(s.alive, s.app.HangTimeout)
+		_, _ = s.app.send(request, s.upstream, s.app.newRequest(http.MethodGet, "/"))
+		cancel()
+		await(ctx, time.After(core.TickInterval))
+	}
+}
+
+// runFailure returns a context that ends if the tenant has a run of its own, and the server of that ends.
+func (t *tenant) runFailure() context.Context {
+	if t.run == nil {
+		return context.Background()
+	}
+	return t.server.alive
+}
+
+// runError returns why [tenant.runFailure] has ended.
+func (t *tenant) runError() error {
+	cause := context.Cause(t.server.alive)
+	if errors.Is(cause, errExited) || errors.Is(cause, errHung) {
+		return cause
+	}
+	return startError{hintPortClosed, cause}
 }
 
 func failedStart(hint string, cause error) error {

@@ -114,8 +114,9 @@ func TestLeaderThatOpensItsDatabaseOnlyForARequestStarts(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.config.Keys, s.config.Keyless = []string{"main"}, nil
 		s.config.SQLite, s.databaseStore = "memory", &faultyStore{memoryStore: &memoryStore{objects: map[string]storedObject{}}}
+		warmAt := time.Now().Add(5 * time.Second)
 		s.application = http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-			if r.Method == http.MethodGet {
+			if r.Method == http.MethodGet && time.Now().After(warmAt) {
 				_, _ = s.currentRun().query("PRAGMA user_version")
 			}
 		})

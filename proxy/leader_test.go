@@ -148,6 +148,11 @@ func TestLeaderRejectsKeylessRequests(t *testing.T) {
 	})
 }
 
+func closePort(run *leaderRun) {
+	listener, _ := run.replica.s.Listen("tcp", run.replica.name+":82") // replaces the program's
+	_ = listener.Close()
+}
+
 func TestLeaderRunsAgainWithoutARequest(t *testing.T) {
 	const hangTimeout = 5 * time.Second
 	faults := map[string]func(*leaderRun){
@@ -155,10 +160,7 @@ func TestLeaderRunsAgainWithoutARequest(t *testing.T) {
 		"hang": func(run *leaderRun) {
 			run.replica.handle("/", func(http.ResponseWriter, *http.Request) { <-run.ctx.Done() })
 		},
-		"closed port": func(run *leaderRun) {
-			listener, _ := run.replica.s.Listen("tcp", run.replica.name+":82") // replaces the program's
-			_ = listener.Close()
-		},
+		"closed port": closePort,
 		"fence": func(run *leaderRun) {
 			run.replica.store.Partition()
 			time.Sleep(run.replica.s.config.TTL)
@@ -268,7 +270,8 @@ func TestLeaderGetsSIGTERMAfterItsRequestsAndSIGKILLAfterTheDrainTimeout(t *test
 		<-run.Terminate.Done()
 		require.Equal(s, "200 r1", <-request)
 
-		waiting := replicas[1].begin("/")
+		setStep(&s.program.start, taking(8*time.Second))
+		waiting := leader.begin("/")
 		require.InDelta(s, s.config.DrainTimeout, timed(func() { <-run.ctx.Done() }), float64(100*time.Millisecond))
 		require.Regexp(s, "200 r[23]", <-waiting)
 		require.NoError(s, leader.stop())
@@ -294,5 +297,27 @@ func TestLeaderThatSurvivesSIGKILLLosesItsLeaseByExpiry(t *testing.T) {
 		require.Len(s, s.runs(), 1, "the lease must not be released")
 		require.Regexp(s, "200 r[23]", replicas[1].get("/"))
 		close(unblock)
+	})
+}
+
+func TestLeaderWhoseExitIsUnprovenKeepsItsPortOpenUntilItsLeaseExpires(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.hidesProcesses = true
+		replicas := s.startElection()
+		first := s.currentRun()
+		replicas[0].signal()
+		<-first.ctx.Done()
+		time.Sleep(s.config.TTL - s.config.TTL/5)
+		require.Len(s, s.runs(), 1, "the lease must not be released")
+		require.Regexp(s, "200 r[23]", replicas[0].get("/"))
+	})
+}
+
+func TestLeaderThatClosesItsPortIsToldOfHealth(t *testing.T) {
+	simulate(t, func(s *service) {
+		leader := s.startElection()[0]
+		closePort(s.currentRun())
+		time.Sleep(5 * time.Second)
+		require.Contains(s, leader.log.String(), "set --health")
 	})
 }

@@ -63,7 +63,14 @@ func (p *proxy) shutDown(inst *instance) error {
 		p.closeServer(inst, crashRelayTime)
 		return exitErr
 	}
-	p.closeServer(inst, inst.replica.DrainTimeLeft())
+	if errors.Is(context.Cause(inst.alive), errExitUnknown) { // peers forward to this proxy until the lease expires
+		time.Sleep(min(p.TTL, maxRetireTime))
+	}
+	relayTime := inst.replica.DrainTimeLeft()
+	if p.leaderOnly { // the requests that have waited for the stop must also wait for the next start
+		relayTime = p.DrainTimeout
+	}
+	p.closeServer(inst, relayTime)
 
 	releaseErr := cmp.Or(earlyReleaseErr, inst.retirement.releaseErr) // before the exit, or after it
 	incomplete := errors.Join(unstoppedErr, inst.tally.lostKeys(), inst.tally.lostCommits(), releaseErr)

@@ -65,6 +65,8 @@ type service struct {
 	machine     proxy.Machine
 	// neverStepAside makes the replicas a control for their healing.
 	neverStepAside bool
+	// hidesProcesses keeps a proxy from proving that its application has exited.
+	hidesProcesses bool
 	// workers limits the connections that an application accepts, unless it is 0.
 	workers int
 	program leaderProgram
@@ -186,6 +188,9 @@ func (s *service) launch(threads int, store *leasetest.Faulty) *replica {
 	c.SimulateMachine(s.machine)
 	c.SimulateStore(s.databaseStore)
 	c.SimulateFaults(r.dial, &r.disk)
+	if s.hidesProcesses {
+		c.HideProcesses()
+	}
 	if s.neverStepAside {
 		c.NeverStepAside()
 	}

@@ -42,6 +42,9 @@ func (inst *instance) startKey(ctx context.Context, l *holder.Lease, t *tenant) 
 	t.cuts.reset()
 
 	inst.admission.awaitStart()
+	if inst.leaderOnly && inst.state.load().Phase() >= core.Draining {
+		return errLeaving
+	}
 	if !inst.state.load().StartsKeys() {
 		return errShuttingDown
 	}
@@ -132,7 +135,7 @@ func (inst *instance) noteFenceDuringStop() {
 func (inst *instance) watchKey(ctx context.Context, _ *holder.Lease, t *tenant) error {
 	select {
 	case <-t.runFailure().Done():
-		return context.Cause(t.runFailure())
+		return t.runError()
 	case <-t.unknownToApp:
 		return errUnknownKey
 	case <-t.databaseFailure().Done():
@@ -191,14 +194,6 @@ func (t *tenant) databaseFailure() context.Context {
 		return context.Background()
 	}
 	return t.database.Context()
-}
-
-// runFailure returns a context that ends if the tenant has a run of its own, and the server of that ends.
-func (t *tenant) runFailure() context.Context {
-	if t.run == nil {
-		return context.Background()
-	}
-	return t.server.alive
 }
 
 // cutRecord says when a tenant's connections to the application were last cut.

@@ -204,7 +204,11 @@ func (a *app) proxiedCommand(args []string, maxPause time.Duration) func(proxy.P
 		}
 		// The application gets none of the proxy's own signals, only a SIGTERM when terminate is called.
 		signals, terminate := supervisor.Terminator()
-		unbind := context.AfterFunc(p.Terminate, terminate)
+		unbind := context.AfterFunc(p.Terminate, func() {
+			if permission.Check() == nil { // a fenced command has had its SIGTERM, and may take a second for an order to quit
+				terminate()
+			}
+		})
 		defer unbind()
 		err := command.Supervise(p.Kill, permission, signals)
 

@@ -82,6 +82,17 @@ func TestLeaderCommandRestartsWithoutLeakingDescriptors(t *testing.T) {
 	require.Equal(t, 0, p.finish(t).code)
 }
 
+// Many servers take a second SIGTERM for an order to quit without saving.
+func TestLeaderCommandGetsOneSIGTERMAtAnEviction(t *testing.T) {
+	t.Parallel()
+	const script = `(trap "" TERM; exec $RELAY) & trap "echo term" TERM; echo start; while :; do wait; done`
+	p := startLeaderProxy(t, testcluster.New(t, 1), script, "--ttl", "4s")
+	p.awaitResponse("200 main1")
+	require.Zero(t, launch(t, "evict", "tenants/main", "--epoch", "1", p.cmd.Args[2], p.cmd.Args[3]).finish(t).code)
+	p.awaitResponse("200 main2")
+	require.Equal(t, "start\nterm\nstart\n", p.stdout.String())
+}
+
 func TestLeaderCommandGetsOnlyTheDatabaseOfItsGrant(t *testing.T) {
 	t.Parallel()
 	inherited := []string{"A=1", "LEASENODE_DATABASE=/inherited"}
