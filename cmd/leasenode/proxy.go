@@ -146,7 +146,8 @@ func defineProxyFlags(flags *pflag.FlagSet, c *proxy.Config) {
 	flags.DurationVar(&c.IdleTimeout, "idle-timeout", 0,
 		"how long a key is kept without a request (0 or default: 5m, or no limit with --no-balance)")
 	flags.DurationVar(&c.DrainTimeout, "drain-timeout", c.DrainTimeout,
-		"how long a key that has to move waits for its requests before it cuts them, and then for a leader's COMMAND to exit")
+		"how long a key that has to move waits for its requests before it cuts them, "+
+			"and then for a leader's COMMAND to exit")
 	flags.DurationVar(&c.GracePeriod, "grace-period", c.GracePeriod,
 		"how long an application without --callback has to save a key after a connection is cut")
 	flags.DurationVar(&c.ShutdownDelay, "shutdown-delay", c.ShutdownDelay,
@@ -205,7 +206,8 @@ func (a *app) proxiedCommand(args []string, maxPause time.Duration) func(proxy.P
 		// The application gets none of the proxy's own signals, only a SIGTERM when terminate is called.
 		signals, terminate := supervisor.Terminator()
 		unbind := context.AfterFunc(p.Terminate, func() {
-			if permission.Check() == nil { // a fenced command has had its SIGTERM, and may take a second for an order to quit
+			// A fenced command has had its SIGTERM, and may take another for an order to quit immediately.
+			if permission.Check() == nil {
 				terminate()
 			}
 		})
