@@ -23,6 +23,27 @@ func databases() []Mutant {
 			Test:    "TestGateChecksTheLeaseAfterTheUpload",
 		},
 		{
+			Name:    "leader-serves-without-its-database",
+			Rule:    "a leader's start is complete only when it has opened its database",
+			Edits:   []Edit{{File: "proxy/leader.go", Old: "t.database == nil || t.database.Used()", New: "true"}},
+			Package: pkg,
+			Test:    "TestLeaderServesNothingUntilItHasOpenedItsDatabase",
+		},
+		{
+			Name:    "leader-start-stored-in-part",
+			Rule:    "a leader's start is stored together or never",
+			Edits:   []Edit{{File: "proxy/tenant.go", Old: "databases.OpenTentativelyInWAL", New: "databases.Open"}},
+			Package: pkg,
+			Test:    "TestLeaderStartIsStoredTogetherOrNever",
+		},
+		{
+			Name:    "leader-released-without-its-exit",
+			Rule:    "a leader's lease is released only if its run is known to be over",
+			Edits:   []Edit{{File: "proxy/tenant.go", Old: "inst.end(errExitUnknown)", New: ""}},
+			Package: pkg,
+			Test:    "TestLeaderThatSurvivesSIGKILLLosesItsLeaseByExpiry",
+		},
+		{
 			Name: "database-without-a-marker",
 			Rule: "a new owner marks the version that it has restored, so that late uploads are ignored",
 			Edits: []Edit{{
