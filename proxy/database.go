@@ -47,7 +47,7 @@ func (p *proxy) runWithDatabases() error {
 		return err
 	}
 	maxOpen := tenantdb.MaxOpen()
-	if limit := max(1, maxOpen-spareKeys(maxOpen)); limit < p.MaxKeys {
+	if limit := max(1, maxOpen-spareKeys(maxOpen)); limit < p.MaxKeys && p.rules.Fixed() == "" {
 		p.Log.Warn("lowering --capacity, because each database needs open files; "+
 			"raise their hard limit (ulimit -Hn) for more",
 			"capacity", limit)

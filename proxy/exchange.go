@@ -115,6 +115,9 @@ func (e *exchange) RoundTrip(r *http.Request) (*http.Response, error) {
 		e.routes[0].Approve()
 		if d := e.tenant().database; d != nil {
 			d.NoteSuccess()
+			if e.instance.leaderOnly && isWrite(e.request.in) {
+				d.NoteWrite()
+			}
 		}
 	}
 	if err := e.claimCreatedKeyLocked(); err != nil {
@@ -198,6 +201,11 @@ func acceptsKey(r *http.Request, response *http.Response) bool {
 	code := response.Header.Get("Grpc-Status") // a call that fails before its first message has it in the header
 	failed := response.StatusCode >= http.StatusBadRequest || (code != "" && code != "0")
 	return !failed && r.Method != http.MethodOptions
+}
+
+// isWrite reports whether the method of r suggests that it changes something.
+func isWrite(r *http.Request) bool {
+	return r.Method != http.MethodGet && r.Method != http.MethodHead && !isGRPC(r.Header)
 }
 
 // appHasForgottenKey reports whether response says that the application does not know the request's key. Status 421 has

@@ -1,7 +1,6 @@
 package proxy
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,14 +22,17 @@ const (
 	hintPortTaken = "the command's port is taken; stop the process that listens there, or change --upstream"
 	hintForeign   = "the server on the command's port is not one of its processes, and could outlive the lease; " +
 		"stop that server or, for a container, run the proxy inside it"
-	hintEnded      = "the application has ended during its start; its output says why"
-	hintDatabase   = ". It must run as the proxy's user, and leave its database in WAL mode, without an exclusive lock"
+	hintEnded    = "the application has ended during its start; its output says why"
+	hintDatabase = ". If it cannot use its database, check that it runs as the proxy's user, " +
+		"leaves the database in WAL mode, and takes no exclusive lock"
 	hintPortClosed = "the application has closed its port; " +
 		"if it serves a temporary page while it starts, set --health to a path that fails until then"
 )
 
 var (
-	errLeaving     = errors.New("the replica is shutting down, and does not wait for the command to start")
+	// errInterrupted means that a start has ended through no fault of the command, so requests can wait for the next.
+	errInterrupted = errors.New("the start was interrupted")
+	errLeaving     = fmt.Errorf("%w: the replica is shutting down", errInterrupted)
 	errExitUnknown = errors.New("the command's server may still be running")
 )
 
@@ -72,8 +74,11 @@ func (p *proxy) awaitStart(l *holder.Lease, t *tenant) error {
 		}
 	}
 
-	if err := cmp.Or(context.Cause(p.staying), l.Check()); err != nil {
-		return err
+	if p.staying.Err() != nil {
+		return errLeaving
+	}
+	if err := l.Check(); err != nil {
+		return fmt.Errorf("%w: %w", errInterrupted, err)
 	}
 	if err := context.Cause(t.databaseFailure()); err != nil {
 		return fmt.Errorf("%w: %w", errNoDatabase, err)

@@ -124,6 +124,29 @@ func TestLeaderThatOpensItsDatabaseOnlyForARequestStarts(t *testing.T) {
 	})
 }
 
+func TestLeaderThatCommitsOnlyInItsStartIsWarned(t *testing.T) {
+	const warning = "has committed nothing since its start"
+	simulateNotes(t, func(s *notesService) {
+		s.runOnLeader(s.migration(taking(0)))
+		r := s.start()
+		post := func() {
+			for range 5 {
+				r.read("main")
+				request := r.request("/nothing")
+				request.Method = http.MethodPost
+				require.Contains(s, r.s.do(request), "200")
+			}
+		}
+		require.True(s, r.do(s.Context(), noteRequest{key: "main", style: plain, note: "a"}).succeeded)
+		post()
+		require.NotContains(s, r.log.String(), warning)
+
+		s.currentRun().crash(errKilled)
+		post()
+		require.Contains(s, r.log.String(), warning)
+	})
+}
+
 // A program that needs another journal mode would otherwise work until its first handover.
 func TestLeaderFindsANewDatabaseInWALMode(t *testing.T) {
 	simulateNotes(t, func(s *notesService) {

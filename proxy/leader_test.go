@@ -260,6 +260,37 @@ func TestLeaderThatLeavesDuringItsStartPassesItsRequestsOn(t *testing.T) {
 	})
 }
 
+func TestLeaderThatIsFencedDuringItsStartPassesItsRequestsOn(t *testing.T) {
+	simulate(t, func(s *service) {
+		setStep(&s.program.start, taking(time.Hour))
+		s.config.Keys, s.config.Keyless = []string{"main"}, nil
+		leader := s.start()
+		setStep(&s.program.start, nil)
+		waiting := leader.begin("/")
+		leader.store.Partition()
+		time.Sleep(s.config.TTL)
+		leader.store.Heal()
+		require.Equal(s, "200 r1", <-waiting)
+	})
+}
+
+// The standby asks the leader again and again, and must not begin an attempt that its own shutdown then cuts.
+func TestLeaderStartThatOutlastsAStandbyLeavesNoOutcomeUnknown(t *testing.T) {
+	simulate(t, func(s *service) {
+		setStep(&s.program.start, taking(time.Hour))
+		s.config.Keys, s.config.Keyless = []string{"main"}, nil
+		_, standby := s.start(), s.start()
+		var responses []<-chan string
+		for range 20 { // their attempts are 10 ms apart
+			responses = append(responses, standby.begin("/"))
+		}
+		require.NoError(s, standby.stop())
+		for _, response := range responses {
+			require.Contains(s, <-response, "503 ")
+		}
+	})
+}
+
 func TestLeaderGetsSIGTERMAfterItsRequestsAndSIGKILLAfterTheDrainTimeout(t *testing.T) {
 	simulate(t, func(s *service) {
 		replicas := s.startElection()

@@ -59,7 +59,7 @@ type proxy struct {
 	stopServing context.CancelCauseFunc
 	// staying ends when a shutdown begins to hand over the keys. A command that is still starting is then stopped.
 	staying context.Context
-	leave   context.CancelCauseFunc
+	leave   context.CancelFunc
 	// present ends when the application is gone for good. If it runs only on the leader, that never happens.
 	present context.Context
 	// At the end of a shutdown, routing ends the waits for an owner, and then relaying the forwarded requests.
@@ -148,7 +148,7 @@ func newProxy(cluster ondemand.Store, c *Config) (*proxy, error) {
 	p.server.Protocols.SetUnencryptedHTTP2(true) // for gRPC
 	p.peers = httponce.NewTransport(p.peerTransport())
 	p.probes = httponce.NewTransport(p.peerTransport())
-	p.staying, p.leave = context.WithCancelCause(context.Background())
+	p.staying, p.leave = context.WithCancel(context.Background())
 	p.routing, p.stopRouting = context.WithCancel(context.Background())
 	p.relaying, p.stopRelaying = context.WithCancel(context.Background())
 

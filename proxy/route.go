@@ -190,7 +190,7 @@ func (p *proxy) reachOwner(req *request) error {
 		switch {
 		case errors.Is(err, ondemand.ErrClosed) && inst != p.current.Load(): // the application has restarted
 			continue
-		case errors.Is(err, errLeaving) && waiting.Err() == nil: // a peer takes the key instead
+		case errors.Is(err, errInterrupted) && waiting.Err() == nil:
 			await(waiting, time.After(delay))
 			continue
 		case err != nil:
@@ -216,7 +216,7 @@ func (p *proxy) reachOwner(req *request) error {
 			return err
 		}
 		inTime := await(waiting, time.After(delay))
-		if !inTime {
+		if !inTime || p.relaying.Err() != nil { // an attempt that is cut would have an unknown outcome
 			return p.explainWait(req, err)
 		}
 		req.pacing.awaitRetry()

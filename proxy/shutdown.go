@@ -42,7 +42,7 @@ func (p *proxy) shutDown(inst *instance) error {
 
 	// 2. Hand the keys to other replicas as their requests finish.
 	p.enter(core.Draining)
-	p.leave(errLeaving)
+	p.leave()
 	p.drain(inst)
 
 	// 3. Close the connections that are still open. Release the leases, unless that must wait for the exit.

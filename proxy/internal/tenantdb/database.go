@@ -35,10 +35,12 @@ type Database struct {
 	fail   context.CancelCauseFunc
 	// accepted is signaled by [Database.Accept], and storing is closed when that has taken effect.
 	accepted, storing chan struct{}
+	acceptedState     local.State // of the copy; set before storing is closed
 	// requests works like a read-write lock whose waits can time out. Each request to the application takes one
 	// unit, and a checkpoint takes all of them; see [Database.BeginRequest].
 	requests       *semaphore.Weighted
 	successes      atomic.Int64   // see [Database.NoteSuccess]
+	writes         atomic.Int64   // see [Database.NoteWrite]
 	checkpointDue  atomic.Bool    // the application is waiting for one
 	uploadDue      chan struct{}  // wakes uploadLoop
 	maintenanceDue chan struct{}  // wakes maintenanceLoop
@@ -106,6 +108,18 @@ func (d *Database) NoteSuccess() {
 		d.manager.config.Metrics.unused.Inc()
 		d.log.Warn("the application responds without opening the database; if it writes to any other file, "+
 			"or sees another file system at this path, its commits are not stored", "path", d.Path())
+	}
+}
+
+// NoteWrite records a successful request that probably should have committed. If the first few commit nothing, the
+// application may have used the database only for its start, as when a migration has the right path and the server has not.
+func (d *Database) NoteWrite() {
+	if d.writes.Add(1) != unusedSuccesses {
+		return
+	}
+	if state, err := d.copy.State(); err == nil && state == d.acceptedState {
+		d.log.Warn("the application has acknowledged requests such as POST, but has committed nothing since its start; "+
+			"if it writes to any other file, those writes are not stored", "path", d.Path())
 	}
 }
 

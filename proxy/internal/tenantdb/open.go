@@ -232,6 +232,7 @@ func (d *Database) run() {
 		d.fail(err)
 		return
 	}
+	d.acceptedState, _ = d.copy.State() // requestUpload handles the error
 	close(d.storing)
 	d.requestUpload()
 	wakeup.Signal(d.maintenanceDue)
