@@ -56,8 +56,8 @@ func TestSessionRenewalsShareEntries(t *testing.T) {
 	})
 }
 
-// A renewal that comes a third of the TTL after the previous one can afford to linger. It must not linger if the holder
-// may be short of time, or if it carries a release.
+// A renewal on any schedule can afford to linger. It must not linger if the holder may be short of time, or if it
+// carries a release.
 func TestSessionRenewalLingersOnlyOnSchedule(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
 		time.Sleep(time.Second)
@@ -72,7 +72,8 @@ func TestSessionRenewalLingersOnlyOnSchedule(t *testing.T) {
 			return time.Since(began)
 		}
 		require.Equal(t, 400*time.Millisecond, latencyAfter(sessionTTL/3), "on schedule")
-		require.Zero(t, latencyAfter(time.Second/2), "retry")
+		require.Equal(t, 400*time.Millisecond, latencyAfter(sessionTTL/20), "on a faster schedule")
+		require.Equal(t, 10*time.Millisecond, latencyAfter(10*time.Millisecond), "retry")
 		require.Zero(t, latencyAfter(2*sessionTTL/3), "near expiry")
 		require.Zero(t, latencyAfter(sessionTTL/3, release("holder", 1)), "with a release")
 		c.isolate(l)
