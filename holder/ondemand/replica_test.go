@@ -278,6 +278,52 @@ func TestStatusReachesPeersWithinItsLimit(t *testing.T) {
 	})
 }
 
+func TestMembershipOutlastsWhatEndsItsAttachment(t *testing.T) {
+	for name, disturb := range map[string]func(service, *replica, lease.Record){
+		"publication": func(s service, a *replica, _ lease.Record) { require.NoError(s, a.SetStatus("new")) },
+		"release by an operator": func(s service, _ *replica, member lease.Record) {
+			_, err := s.memory.Release(s.Context(), lease.ReleaseRequest{Key: member.Key, Owner: member.Owner, Epoch: member.Epoch})
+			require.NoError(s, err)
+		},
+		"outage": func(_ service, a *replica, _ lease.Record) {
+			a.store.Partition()
+			time.Sleep(2 * ttl)
+			a.store.Heal()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withService(t, func(s service) {
+				a := s.start(config{Address: "a"})
+				requireAttached := func() lease.Record {
+					time.Sleep(3 * ttl)
+					result, err := s.memory.Get(s.Context(), lease.GetRequest{Key: "replicas/a/" + a.Membership().Name})
+					require.NoError(s, err)
+					require.Positive(s, result.Remaining)
+					require.NotZero(s, result.Record.Session)
+					require.NoError(s, a.Membership().Err)
+					return result.Record
+				}
+				before := requireAttached()
+				disturb(s, a, before)
+				require.Equal(s, before.Epoch+1, requireAttached().Epoch)
+			})
+		})
+	}
+}
+
+func TestMembershipNeedsNoSession(t *testing.T) {
+	withService(t, func(s service) {
+		a := s.start(config{Address: "a"})
+		a.store.FailAll(leasetest.OpenSession, leasetest.Fault{Err: &lease.ExhaustedError{Resource: "sessions"}})
+		time.Sleep(3 * ttl)
+		result, err := s.memory.Get(s.Context(), lease.GetRequest{Key: "replicas/a/" + a.Membership().Name})
+		require.NoError(s, err)
+		require.Positive(s, result.Remaining)
+		require.EqualValues(s, 1, result.Record.Epoch)
+		require.NoError(s, a.Membership().Err)
+	})
+}
+
 // The holder's clock jumps past the lease without firing any timer, as when a paused process resumes.
 func TestLocalReadsTheClockAfterAPause(t *testing.T) {
 	withService(t, func(s service) {

@@ -3,7 +3,8 @@
 //
 // Each member holds a lease under a prefix that all members watch. Its attributes are the member's
 // [Report] and its latest messages. Attributes are fixed for an epoch, so a member publishes by
-// releasing the lease and acquiring it again. A member with nothing new to say only renews its lease.
+// releasing the lease and acquiring it again. A member with nothing new to say only renews its lease,
+// through a session, because the store commits the renewals of sessions together.
 //
 // Since releases are routine, the others drop a member only if it does not acquire its lease again soon. They
 // drop it immediately if the lease expires, or is acquired without a report.
@@ -104,12 +105,20 @@ type Group struct {
 	name    string
 	changed chan struct{} // signaled when there is something to publish
 	epoch   uint64        // of this member's lease, or 0 if it has none; only Run uses it
+	session session       // only Run uses it
 
 	mu        sync.Mutex
 	members   map[string]Member // by key
 	published Report
 	outbox    []Message
 	contact   Contact
+}
+
+// session keeps the membership lease alive. It is not the holder's, which has a session only while it has leases.
+type session struct {
+	id          lease.SessionID // 0 if there is none
+	detachments uint64          // as of its latest renewal
+	epoch       uint64          // of the lease that is attached to it, or 0
 }
 
 // New returns a group that has not been joined yet.
@@ -279,26 +288,55 @@ func (g *Group) publish(ctx context.Context) error {
 	}
 	g.epoch = result.Record.Epoch // 0 after an error
 	if err == nil {
-		g.noteExtension(result)
+		g.noteExtension(result.Now)
 	}
 	return err
 }
 
-func (g *Group) noteExtension(result lease.Result) {
-	g.updateContact(func(c *Contact, now time.Time) { c.succeed(now, result.Now) })
+func (g *Group) noteExtension(storeTime lease.Instant) {
+	g.updateContact(func(c *Contact, now time.Time) { c.succeed(now, storeTime) })
 }
 
+// renew extends the membership lease. It renews the lease itself unless the session is known to have extended it, and
+// that attaches it for the next time.
 func (g *Group) renew(ctx context.Context) error {
-	result, err := g.cfg.Store.Renew(ctx, lease.RenewRequest{
-		Key:   g.key(),
-		Owner: g.cfg.Owner,
-		Epoch: g.epoch,
-		TTL:   g.cfg.TTL,
-	})
-	if err == nil {
-		g.noteExtension(result)
+	result, err := g.renewSession(ctx)
+	switch {
+	case retry.Unserved(err):
+		return err
+	case err != nil: // the session is lost, or the store allows no more
+		g.session = session{}
+	case g.session.epoch == g.epoch:
+		g.noteExtension(result.Now)
+		return nil
 	}
-	return err
+
+	request := lease.RenewRequest{Key: g.key(), Owner: g.cfg.Owner, Epoch: g.epoch, TTL: g.cfg.TTL, Session: g.session.id}
+	renewed, err := g.cfg.Store.Renew(ctx, request)
+	if err != nil {
+		return err
+	}
+	if g.session.id != 0 && renewed.Record.Session == g.session.id {
+		g.session.epoch = g.epoch
+	}
+	g.noteExtension(renewed.Now)
+	return nil
+}
+
+// renewSession renews the session, or opens one.
+func (g *Group) renewSession(ctx context.Context) (result lease.SessionResult, err error) {
+	s := &g.session
+	if s.id == 0 {
+		result, err = g.cfg.Store.OpenSession(ctx, lease.OpenSessionRequest{Owner: g.cfg.Owner, TTL: g.cfg.TTL})
+		s.id = result.Session.ID
+		return result, err
+	}
+	request := lease.RenewSessionRequest{Session: s.id, Owner: g.cfg.Owner, Acknowledged: s.detachments}
+	result, err = g.cfg.Store.RenewSession(ctx, request)
+	if err == nil && result.Detachments != s.detachments { // it has no other lease
+		*s = session{id: s.id, detachments: result.Detachments}
+	}
+	return result, err
 }
 
 // release releases the membership lease, if there is one. A lease that is already lost counts as released.
