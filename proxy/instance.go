@@ -107,17 +107,16 @@ func (p *proxy) newInstance(server *appServer) (*instance, error) {
 	return inst, nil
 }
 
+// Holder returns the timing of the proxy's leases.
+func (c *Config) Holder() holder.Config {
+	return holder.Config{TTL: c.TTL, Margin: c.margin(), RenewInterval: c.TTL / renewalsPerTTL}
+}
+
 func (inst *instance) replicaConfig(address string) ondemand.Config[tenant] {
 	config := ondemand.Config[tenant]{
-		Service: inst.Service,
-		Address: address,
-		Holder: holder.Config{
-			TTL:           inst.TTL,
-			Margin:        inst.margin(),
-			RenewInterval: inst.TTL / renewalsPerTTL,
-			Logger:        inst.Log,
-			Clock:         inst.system.leaseClock,
-		},
+		Service:      inst.Service,
+		Address:      address,
+		Holder:       inst.Holder(),
 		Start:        inst.startKey,
 		Stop:         inst.stopKey,
 		IdleTimeout:  inst.IdleTimeout,
@@ -129,6 +128,8 @@ func (inst *instance) replicaConfig(address string) ondemand.Config[tenant] {
 		// Only a stop can tell the application about a fence.
 		StopWhenFenced: inst.confirmsStops(),
 	}
+	config.Holder.Logger = inst.Log
+	config.Holder.Clock = inst.system.leaseClock
 	if key := inst.rules.Fixed(); key != "" {
 		config.Keys = []string{inst.leaseKey(key)} // so that it starts without a request, and is never idle
 	}
