@@ -38,7 +38,7 @@ func administer[R any](ctx context.Context, c *conns, do attemptFunc[R]) (R, err
 		turn.pass(grpcErr)
 		return resp, grpcErr
 	}
-	return call(ctx, c, &rpc[R]{effect: wire.Mutates, targets: c.addresses, do: exclusive})
+	return call(ctx, c, &rpc[R]{effect: wire.Mutates, targets: c.reachable, do: exclusive})
 }
 
 // sendTurn lets one attempt at a time send a change. An attempt takes the turn by receiving the channel's one value.

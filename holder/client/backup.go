@@ -19,7 +19,7 @@ func (c *Client) Backup(ctx context.Context, w io.Writer) error {
 	var failures lastError // keeps the most informative error, for when ctx ends
 	p := payment{priority: retry.Normal}
 	for {
-		for _, addr := range c.conns.addresses() {
+		for _, addr := range c.conns.reachable() {
 			result := c.backupFrom(ctx, addr, p, w)
 			if !result.canTryAnotherNode() {
 				return result.err

@@ -3,6 +3,7 @@ package client_test
 import (
 	"context"
 	"fmt"
+	"io"
 	"net"
 	"slices"
 	"strings"
@@ -464,6 +465,84 @@ func TestClientsSpreadTheirReconnections(t *testing.T) {
 			assert.LessOrEqual(t, dials, clients/3, "dials in a quarter of a second")
 		}
 		assert.Equal(t, clients, m.openConnections(restarted))
+	})
+}
+
+// A client behind a load balancer discovers the members, although it cannot reach them.
+func TestUnreachableMembersGetNoRetries(t *testing.T) {
+	for members, block := range map[string]func(context.Context) error{
+		"refuse":       func(context.Context) error { return syscall.ECONNREFUSED },
+		"drop packets": func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() },
+	} {
+		for name, call := range map[string]func(context.Context, *client.Client){
+			"get":    func(ctx context.Context, c *client.Client) { _, _ = c.Get(ctx, lease.GetRequest{Key: "k"}) },
+			"status": func(ctx context.Context, c *client.Client) { _, _ = c.Status(ctx) },
+			"backup": func(ctx context.Context, c *client.Client) { _ = c.Backup(ctx, io.Discard) },
+			"watch": func(ctx context.Context, c *client.Client) {
+				for range c.Watch(ctx, lease.WatchRequest{Key: "k"}) {
+				}
+			},
+		} {
+			t.Run(members+"/"+name, func(t *testing.T) {
+				bubble.Test(t, func(t *testing.T) {
+					m := startMetered(t)
+					c := dialWith(t, func(ctx context.Context, addr string) (net.Conn, error) {
+						if addr != "balancer" {
+							return nil, block(ctx)
+						}
+						return m.dial(ctx, m.nodes[0].addr)
+					}, []string{"balancer"})
+					mustAcquire(t, c, acquireK)
+					time.Sleep(time.Minute)
+
+					// The budget grants a token a second. An even share of them would be a quarter.
+					m.kill(m.nodes[0])
+					const outage = 300 // seconds
+					_, dials := m.during(func() { call(timeoutContext(t, outage*time.Second), c) })
+					assert.Greater(t, dials, outage/2, "dials of the load balancer")
+				})
+			})
+		}
+	}
+}
+
+// The load balancer has led to a node that hangs, so only a new connection to it helps.
+func TestUnreachableMembersDelayNoRepair(t *testing.T) {
+	for range 20 { // a check chooses its address at random
+		bubble.Test(t, func(t *testing.T) {
+			m := startMetered(t)
+			var target atomic.Int64
+			c := dialWith(t, func(ctx context.Context, addr string) (net.Conn, error) {
+				if addr != "balancer" {
+					<-ctx.Done()
+					return nil, ctx.Err()
+				}
+				return m.dial(ctx, m.nodes[target.Load()].addr)
+			}, []string{"balancer"})
+			held := holdSettled(t, c, testKey, proxyTiming())
+			target.Store(1)
+			m.freeze(m.nodes[0])
+			time.Sleep(2 * proxyTiming().TTL)
+			require.NoError(t, context.Cause(held))
+		})
+	}
+}
+
+func TestUnreachableMemberIsUsedOnceItResponds(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		m := startMetered(t)
+		m.kill(m.nodes[1:]...)
+		c := m.client(t)
+		holdSettled(t, c, testKey, proxyTiming())
+		m.restart(m.nodes[1:]...)
+		time.Sleep(2 * settled)
+
+		// From now on, calls reconnect to it themselves, even after a dial has failed.
+		m.kill(m.nodes...)
+		_, err := c.Get(timeoutContext(t, 100*time.Millisecond), lease.GetRequest{Key: "k"})
+		require.Error(t, err)
+		m.restart(m.nodes[1:]...)
+		assert.Less(t, timeGet(t, c), 500*time.Millisecond)
 	})
 }
 

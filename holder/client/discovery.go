@@ -35,7 +35,7 @@ func (c *conns) discoverLoop() {
 			continue
 		}
 
-		foundAll := c.lookUpMembers(retry.For(c.lifetime, retry.Optional), c.addresses, idleLookupTimeout)
+		foundAll := c.lookUpMembers(retry.For(c.lifetime, retry.Optional), c.reachable, idleLookupTimeout)
 		if foundAll {
 			delay = membersInterval
 		} else {
@@ -78,7 +78,7 @@ func (c *conns) refreshMembersIfDue(addr string) {
 		return other == addr || c.stateLocked(other) != linkReady
 	})
 	preferred := append(shuffled(others), addr)
-	targets := func() []string { return slices.Concat(preferred, c.addresses()) }
+	targets := func() []string { return slices.Concat(preferred, c.reachable()) }
 	c.background.Go(func() { c.lookUpMembers(c.lifetime, targets, membersInterval) })
 }
 
@@ -126,4 +126,24 @@ func (c *conns) addressesLocked() []string {
 		return c.endpoints
 	}
 	return c.members.addrs
+}
+
+// isUnreachableLocked reports whether addr was discovered and dialed, but has never responded, as is usual behind a
+// load balancer. Calls and checks spend no tokens on it. Only standingLoop dials it again.
+func (c *conns) isUnreachableLocked(addr string) bool {
+	if slices.Contains(c.endpoints, addr) || c.stateLocked(addr) == linkUnused {
+		return false
+	}
+	return !c.current[addr][0].hasReachedAddress()
+}
+
+// reachable returns a copy of the addresses, without the unreachable ones. It includes all endpoints.
+func (c *conns) reachable() []string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.reachableLocked()
+}
+
+func (c *conns) reachableLocked() []string {
+	return slices.DeleteFunc(slices.Clone(c.addressesLocked()), c.isUnreachableLocked)
 }

@@ -46,7 +46,7 @@ func (c *conns) knowsLeaderLocked() bool {
 	return c.leader.addr != "" && c.stateLocked(c.leader.addr) < linkSilent
 }
 
-// rotation returns all addresses, beginning at that index, but those whose connection is in doubt last.
+// rotation returns the reachable addresses, beginning at that index, but those whose connection is in doubt last.
 func (c *conns) rotation(first int) []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -56,7 +56,8 @@ func (c *conns) rotation(first int) []string {
 func (c *conns) rotationLocked(first int) []string {
 	addrs := c.addressesLocked()
 	first %= len(addrs)
-	return c.workingFirstLocked(slices.Concat(addrs[first:], addrs[:first]))
+	rotated := slices.Concat(addrs[first:], addrs[:first])
+	return c.workingFirstLocked(slices.DeleteFunc(rotated, c.isUnreachableLocked))
 }
 
 // workingFirstLocked sorts addrs by the state of their connections, and otherwise keeps the order. Until one is

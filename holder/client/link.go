@@ -3,7 +3,6 @@ package client
 import (
 	"context"
 	"math/rand/v2"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -49,6 +48,8 @@ type link struct {
 	silentAt int64
 	dropped  bool // see [conns.dropSilentLocked]
 	retired  bool // it takes no new calls
+	// replacesReached means that something has arrived on one of the links that it has replaced.
+	replacesReached bool
 }
 
 // linkState says how promising a link is for an attempt, the best first.
@@ -80,6 +81,9 @@ func (l *link) state() linkState {
 		return linkConnecting
 	}
 }
+
+// hasReachedAddress reports whether anything has ever arrived on l, or on a link that it has replaced.
+func (l *link) hasReachedAddress() bool { return l.replacesReached || l.channel.bytesReceived() > 0 }
 
 func (l *link) isEstablished() bool { return l.channel.GetState() == connectivity.Ready }
 
@@ -157,7 +161,9 @@ func (c *conns) connectLocked(addr string, index int) (*link, error) {
 
 // replaceLocked makes l the link to its address with that index.
 func (c *conns) replaceLocked(index int, l *link) {
-	c.retireLocked(c.current[l.addr][index])
+	old := c.current[l.addr][index]
+	l.replacesReached = old.hasReachedAddress()
+	c.retireLocked(old)
 	c.current[l.addr][index] = l
 }
 
@@ -218,7 +224,7 @@ func (c *conns) useLocked(addr string, index int, p payment) (use, error) {
 
 // redialOneLocked replaces one broken link for short calls, if there is any.
 func (c *conns) redialOneLocked() {
-	for _, addr := range shuffled(slices.Clone(c.addressesLocked())) {
+	for _, addr := range shuffled(c.reachableLocked()) {
 		if c.stateLocked(addr) == linkBroken {
 			_, _ = c.connectLocked(addr, 0) // an attempt at addr reports the error
 			return

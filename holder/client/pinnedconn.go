@@ -55,14 +55,14 @@ func (c pinnedConn) admit(ctx context.Context, method string) error {
 	return c.rollbackError(method)
 }
 
-// refreshPin sends a health check, which is harmless after a rollback, to every address. It ignores the results:
-// each response passes through checkResponse, which moves the pin if the response is from a restored cluster.
+// refreshPin sends a health check, which is harmless after a rollback, to every reachable address. It ignores the
+// results: each response passes through checkResponse, which moves the pin if the response is from a restored cluster.
 func (c *conns) refreshPin(ctx context.Context) {
 	usualResponseTime := c.hedges.delay(ctx, slowHedgeDelay)
 	ctx, cancel := context.WithTimeout(ctx, usualResponseTime) // leaves time for the caller's own request
 	defer cancel()
 	var checks sync.WaitGroup
-	for _, addr := range c.addresses() {
+	for _, addr := range c.reachable() {
 		checks.Go(func() {
 			if !c.budget.Take(ctx, retry.Normal) {
 				return

@@ -68,7 +68,7 @@ func (c *conns) candidatesLocked(r *route, targets []string) []string {
 	case len(r.triedAddrs) == 0:
 		return []string{c.pickLocked()}
 	default:
-		addrs = c.workingFirstLocked(r.leastRecentlyTried(slices.Clone(c.addressesLocked())))
+		addrs = c.workingFirstLocked(r.leastRecentlyTried(c.reachableLocked()))
 		if c.knowsLeaderLocked() {
 			addrs = slices.Insert(addrs, 0, c.leader.addr)
 		}

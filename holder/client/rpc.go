@@ -170,5 +170,5 @@ func read[R any](ctx context.Context, c *Client, consistency lease.Consistency, 
 
 // readAny sends a read that any node can serve, trying the endpoints in order.
 func readAny[R any](ctx context.Context, c *conns, do attemptFunc[R]) (R, error) {
-	return call(ctx, c, &rpc[R]{effect: wire.Reads, targets: c.addresses, do: do})
+	return call(ctx, c, &rpc[R]{effect: wire.Reads, targets: c.reachable, do: do})
 }

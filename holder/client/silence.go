@@ -191,7 +191,9 @@ func (c *conns) probeEstablished(before traffic) {
 
 // replaceable returns a failing link for which a new connection is worth a try, or nil.
 func (c *conns) replaceable() *link {
-	links := c.shuffledLinks(func(l *link) bool { return l.failing && !c.awaitsHandshakeLocked(l.addr) })
+	links := c.shuffledLinks(func(l *link) bool {
+		return l.failing && !c.isUnreachableLocked(l.addr) && !c.awaitsHandshakeLocked(l.addr)
+	})
 	if len(links) == 0 {
 		return nil
 	}
