@@ -162,12 +162,14 @@ test-systemd: build ## execute the systemd guide on three containers (Debian); n
 
 HOST_TARGET = linux_$(shell $(GO) env GOHOSTARCH)
 
-# No tests run on macOS and Windows, so this at least compiles for them.
+# No tests run on macOS, Windows and 32-bit systems, so this at least compiles for them. Each takes minutes.
 .PHONY: test-release
 test-release: ## cross-compile, install the last commit's release in isolation, and check that it is reproducible; needs root
 	CGO_ENABLED=0 GOOS=windows GOARCH=amd64 $(GO) build ./...
 	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 $(GO) build ./...
 	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 $(GO) vet ./cmd/leasenode ./holder/...
+	CGO_ENABLED=0 GOOS=linux GOARCH=arm $(GO) build -o /dev/null ./cmd/leasenode
+	CGO_ENABLED=0 GOOS=linux GOARCH=386 $(GO) build -o /dev/null ./cmd/leasenode
 	tools/release/build $(TEST_BIN)/release $(HOST_TARGET)
 	tools/release/test $(TEST_BIN)/release/$(VERSION)
 	cache=$$(mktemp -d) && trap 'rm -rf "$$cache"' EXIT && \

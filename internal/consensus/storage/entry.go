@@ -41,7 +41,7 @@ func castagnoli() *crc32.Table { return crc32.MakeTable(crc32.Castagnoli) }
 
 // encodeEntry returns the stored form of log. previous is the checksum of the entry before it.
 func encodeEntry(log *raft.Log, previous uint32) ([]byte, error) {
-	if len(log.Data) > math.MaxUint32 {
+	if uint64(len(log.Data)) > math.MaxUint32 {
 		return nil, fmt.Errorf("entry %d is too large: %d bytes", log.Index, len(log.Data))
 	}
 	v := make([]byte, entryHeader, entryHeader+len(log.Data)+len(log.Extensions))
