@@ -56,8 +56,25 @@ func finishDocument(document string) (string, error) {
 	}
 	// Over HTTP, the server sends the applied index in a header, and omits it from the body.
 	delete(objectAt(d, "components", "schemas", "Leader", "properties"), "applied_index")
+	addPing(d)
 	text, err := json.MarshalIndent(d, "", "  ")
 	return string(text) + "\n", err
+}
+
+// addPing adds the only request that has no RPC to the document d.
+func addPing(d map[string]any) {
+	type object = map[string]any
+	empty := object{"application/json": object{"schema": object{"type": "object"}}}
+	objectAt(d, "paths")["/v1/ping"] = object{"post": object{
+		"operationId": "ping",
+		"summary":     "Authenticates the connection, and keeps it open. It needs no particular permission.",
+		"requestBody": object{"content": empty},
+		"responses": object{
+			"200":     object{"description": "An empty object.", "content": empty},
+			"default": objectAt(d, "paths", "/v1/status", "get", "responses", "default"),
+		},
+		"tags": objectAt(d, "paths", "/v1/status", "get")["tags"],
+	}}
 }
 
 // useEvents corrects the description of streaming responses in the document d. The generator describes them as

@@ -86,7 +86,8 @@ class Exchange(http.server.BaseHTTPRequestHandler):
         self.raw = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         self.body = json.loads(self.raw or "{}")
         if self.path == "/v1/ping":  # sent at random times, and never to be intercepted
-            self.begin(404, {})
+            self.begin(200, {})
+            self.wfile.write(b"{}")
             return
         self.server.seen.append(self)
         with contextlib.suppress(ConnectionError):

@@ -42,7 +42,9 @@ def serve(path, body):
         return failure("LEASE_HELD", record=lease({"owner": "x"}))
     if body.get("key", "").startswith("rejected"):
         return failure("EXHAUSTED", metadata={"retry_after_ms": "100"})
-    if path == "ping" or (path == "open-session" and body["owner"] == "standalone"):
+    if path == "ping":
+        return {}
+    if path == "open-session" and body["owner"] == "standalone":
         return failure("INVALID")
     if path.endswith("-session"):
         return lease({"session": 1, "detachments": 0, "acknowledged": 0, "detached": []})

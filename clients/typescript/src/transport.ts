@@ -165,11 +165,7 @@ export class Transport {
     return this.send(node, { ...statusRequest, read: members }, signal);
   }
 
-  /**
-   * Has a node authenticate a pooled connection, and reports whether it has responded. A node
-   * authenticates a request with a body before it looks at the path. It then rejects this unknown
-   * path, without involving another node.
-   */
+  /** Has a node authenticate a pooled connection, and reports whether it has responded. */
   async ping(node: string, { renewal }: { renewal: boolean }): Promise<boolean> {
     const signal = AbortSignal.timeout(pingTimeoutMs); // keeps no process alive, unlike a Limit
     try {

@@ -56,7 +56,9 @@ func (b *bodyBufferer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	// After a rejection, this deadline stays in place, and limits how long the rest of the body is drained.
 	_ = control.SetReadDeadline(time.Now().Add(readTimeout))
 	var data []byte
-	if r.ContentLength != 0 { // includes -1, for an unknown length
+	hasBody := r.ContentLength != 0                                 // includes -1, for an unknown length
+	isPing := r.Method == http.MethodPost && r.URL.Path == pingPath // it makes no call, which would authenticate it
+	if hasBody || isPing {
 		reserve, release, err := b.calls.AdmitBody(r, w.Header())
 		if err != nil {
 			b.deny(writer, r, err)

@@ -1,8 +1,8 @@
 // Package web serves a node's HTTP API: JSON for requests and server-sent events for watches. See
 // api/leasepb/lease.proto and docs/reference/http-api.md.
 //
-// Each request becomes a leasepb call through [Calls], with the same permissions, limits and
-// budgets as over gRPC. This package handles only what is specific to HTTP:
+// Each request but a ping becomes a leasepb call through [Calls], with the same permissions,
+// limits and budgets as over gRPC. This package handles only what is specific to HTTP:
 //
 //   - It buffers each request first, with limits on size, number of values and time.
 //   - It rejects input that would be silently lost: unknown fields and query parameters, and

@@ -122,8 +122,19 @@ func newGateway(calls Calls) (http.Handler, error) {
 	err := errors.Join(
 		RegisterLeaseServiceHandlerClient(context.Background(), gateway, leasepb.NewLeaseServiceClient(conn)),
 		RegisterClusterServiceHandlerClient(context.Background(), gateway, leasepb.NewClusterServiceClient(conn)),
+		gateway.HandlePath(http.MethodPost, pingPath, ping),
 	)
 	return gateway, err
+}
+
+// pingPath is where a client has its connection authenticated, and keeps it from becoming idle.
+const pingPath = "/v1/ping"
+
+// ping responds to a request that [bodyBufferer] has authenticated. It makes no call, so it needs no permission, and
+// does not count as load.
+func ping(w http.ResponseWriter, _ *http.Request, _ map[string]string) {
+	w.Header().Set("Content-Type", jsonType)
+	_, _ = w.Write([]byte("{}")) // fails only if the client is gone
 }
 
 // call serves all requests but watches.

@@ -126,6 +126,18 @@ func serve(
 	return w, f
 }
 
+func TestPingMakesNoCall(t *testing.T) {
+	calls := &fakeCalls{}
+	handler := newHandler(t, calls)
+	for _, body := range []string{"", "{}", `{"ping": true}`} {
+		w, _ := serve(handler, "/v1/ping", body, func(r *http.Request) { r.Method = http.MethodPost })
+		require.Equal(t, http.StatusOK, w.Code, body)
+		require.Equal(t, "{}", w.Body.String())
+		require.Equal(t, "application/json", w.Header().Get("Content-Type"))
+	}
+	require.Empty(t, calls.called)
+}
+
 // No part of a request is ignored, rounded or replaced. The error names the field.
 func TestRequestDecodingIsStrict(t *testing.T) {
 	calls := &fakeCalls{}

@@ -235,6 +235,7 @@ func webCalls() []webCall {
 		{"evict", "/v1/evict", `{"key": "orders/7", "epoch": "9", "now": true}`},
 		{"retire also elsewhere", "/v1/retire", `{"keys": ["orders/8", "jobs/7"]}`},
 		{"status", "/v1/status", ""},
+		{"ping", "/v1/ping", `{}`},
 		{"change settings", "/v1/settings", `{"settings": {"max-keys": "1000"}}`},
 		{"change members", "/v1/members", `{"action": "promote", "id": "n9"}`},
 		{"change members", "/v1/init", `{}`},

@@ -122,12 +122,15 @@ func TestHTTPRequiresAuthentication(t *testing.T) {
 	if code, text := (webCall{path: "/openapi.json"}).send(c, anonymous); code != http.StatusOK {
 		t.Errorf("GET /openapi.json = %d, %s, want 200", code, text)
 	}
-	// HTTP clients have their connections authenticated by a ping, although its path does not exist.
-	for _, r := range append(webCalls(), webCall{"ping", "/v1/ping", "{}"}) {
+	for _, r := range webCalls() {
 		if code, text := r.send(c, anonymous); code != http.StatusUnauthorized {
 			t.Errorf("%s = %d, %s, want 401", r.name, code, text)
 		}
 	}
+	emptyPing, err := anonymous.client.Post(anonymous.base+"/v1/ping", "", nil)
+	require.NoError(t, err)
+	_ = emptyPing.Body.Close()
+	assert.Equal(t, http.StatusUnauthorized, emptyPing.StatusCode, "a ping without a body")
 
 	// A token that the policy lists gives access.
 	c.write(fmt.Sprintf("%s\ntokens:\n  - identity: reader\n    sha256: %x\n", policy, sha256.Sum256([]byte("secret"))))
@@ -166,15 +169,15 @@ func TestPolicyIsEnforcedForEveryRequest(t *testing.T) {
 	allowed := map[string][]string{
 		"worker-1": {
 			"acquire", "wait", "renew", "renew a batch", "release", "release a batch", "get", "list", "history",
-			"history of a prefix", "waiters", "watch", "status", "settings",
+			"history of a prefix", "waiters", "watch", "status", "settings", "ping",
 		},
 		"reader": {
 			"get", "get stale elsewhere", "list", "list all", "history", "history of a prefix",
-			"history of all", "waiters", "watch", "watch all", "status", "settings",
+			"history of all", "waiters", "watch", "watch all", "status", "settings", "ping",
 		},
-		"operator": {"change settings", "change members", "backup", "restore", "status", "settings"},
-		"evictor":  {"evict", "retire", "status", "settings"},
-		"eraser":   {"forget", "status", "settings"},
+		"operator": {"change settings", "change members", "backup", "restore", "status", "settings", "ping"},
+		"evictor":  {"evict", "retire", "status", "settings", "ping"},
+		"eraser":   {"forget", "status", "settings", "ping"},
 		"nobody":   {},
 	}
 	for identity, permitted := range allowed {

@@ -114,14 +114,11 @@ class Transport:
             self.endpoints.learn(urls)
 
     async def ping(self, url: str, *, renewal: bool = False, fresh: bool = False) -> bool:
-        """Has a node authenticate a connection. Reports whether it has responded.
-
-        A node authenticates a request with a body before it looks at the path. It then rejects this
-        unknown path, without involving another node.
-        """
+        """Has a node authenticate a connection. Reports whether it has responded."""
         request = Request("ping", {"ping": True}, renewal=renewal)
         try:
-            async with asyncio.timeout(PING_TIMEOUT), self.open(url, request, fresh=fresh):
+            async with asyncio.timeout(PING_TIMEOUT), self.open(url, request, fresh=fresh) as reply:
+                await read_json(reply.content)  # an unread body would close the connection
                 return True
         except LeaseError as error:
             return error.reason not in UNSERVED
