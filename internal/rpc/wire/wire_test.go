@@ -192,7 +192,7 @@ func TestOverflowIsRejected(t *testing.T) {
 		_, err = wire.RenewToProto(lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: ttl})
 		wantInvalid(t, err, "ttl")
 	}
-	_, err := wire.ListToProto(lease.ListRequest{PageSize: 1<<32 + 1})
+	_, err := wire.ListToProto(lease.ListRequest{PageSize: min(1<<32+1, math.MaxInt)})
 	wantInvalid(t, err, "page_size")
 	_, err = wire.HistoryToProto(lease.HistoryRequest{PageToken: "\xff"})
 	wantInvalid(t, err, "page_token")
