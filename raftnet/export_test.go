@@ -2,12 +2,21 @@ package raftnet
 
 import (
 	"context"
+	"time"
 
 	"github.com/hashicorp/raft"
 )
 
+// SessionLingerShare is the inverse of the share of its TTL for which the renewal of a session may linger.
+const SessionLingerShare = sessionLingerShare
+
 // Raft returns the raft instance of n.
 func Raft(n *Node) *raft.Raft { return n.raft.Raft }
+
+// RecordCPUDelay records that the work of n has just waited that long for a CPU.
+func RecordCPUDelay(n *Node, delay time.Duration) {
+	n.load.with(func(a *loadAverage) { a.addProbe(delay) })
+}
 
 // Cancel begins to stop n, as Close does before it shuts raft down.
 func Cancel(n *Node) { n.stop() }

@@ -1,13 +1,18 @@
 package raftnet_test
 
 import (
+	"context"
 	"fmt"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/proxy"
 	"github.com/leasenode/leasenode/raftnet"
+	"github.com/leasenode/leasenode/raftnet/internal/failover"
 )
 
 // In these tests the leader fails while a follower is degraded, or shortly afterwards.
@@ -46,6 +51,59 @@ func TestFailoverIgnoresEarlierFaults(t *testing.T) {
 				})
 			}
 		}
+	}
+}
+
+// This checks the relation at [failover.MaxCPUDelay]. The leader has earned the greatest allowance, and fails at
+// various points between two pings.
+func TestFailoverFitsTheDeadlineOfAProxy(t *testing.T) {
+	defaults := proxy.DefaultConfig()
+	timing := defaults.Holder()
+	interval := timing.RenewInterval * 11 / 10 // with the holder's jitter
+	survived := timing.TTL - timing.Margin - interval - timing.TTL/raftnet.SessionLingerShare
+	const election = 100 * time.Millisecond // for its writes and round trips, which take no time here
+	limit := survived - election - interval // the next renewal can begin a whole interval after the election
+
+	faults := map[string]memberFault{
+		"silence":   holdAllLinks,
+		"hung disk": stallDisk,
+		"hung disk, then silence": func(c *cluster, l *member) func() {
+			resume := stallDisk(c, l)
+			time.AfterFunc(time.Second, func() { c.isolate(l) })
+			return resume
+		},
+	}
+	for name, inject := range faults {
+		for phase := time.Millisecond; phase < 100*time.Millisecond; phase += 49 * time.Millisecond {
+			t.Run(fmt.Sprint(name, " at ", phase), func(t *testing.T) {
+				withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
+					time.Sleep(phase)
+					defer keepCPUDelayAtItsLimit(t, l)()
+					heal := inject(c, l)
+					defer heal()
+					go func() { _ = l.Tick(t.Context()) }() // stands for the renewal
+					c.awaitFailover(l, limit)
+				})
+			})
+		}
+	}
+}
+
+// keepCPUDelayAtItsLimit makes m report the greatest CPU delay, until stop is called.
+func keepCPUDelayAtItsLimit(t *testing.T, m *member) (stop func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var recorder sync.WaitGroup
+	recorder.Go(func() {
+		for ; ctx.Err() == nil; time.Sleep(time.Millisecond) {
+			raftnet.RecordCPUDelay(m.Node, time.Minute)
+		}
+	})
+	time.Sleep(time.Second)
+	require.InEpsilon(t, failover.MaxCPUDelay, m.Health().CPUDelay, 0.01)
+	require.NoError(t, m.Tick(t.Context())) // a commit, from which a stall counts
+	return func() {
+		cancel()
+		recorder.Wait()
 	}
 }
 

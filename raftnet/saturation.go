@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/base/flow"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/raftnet/internal/failover"
 )
 
 // This file measures how late the leader's own work is. It assumes nothing about the leader's capacity.
@@ -34,8 +35,6 @@ const (
 	// One delay counts for at most maxHiccup more than all recent ones together, so that a pause of the process is not
 	// taken for overload.
 	maxHiccup = 150 * time.Millisecond
-	// maxDelay limits the peak delay, by which the failure detector extends its thresholds.
-	maxDelay = time.Second
 	// Opening a session counts as openWeight renewals, because it announces them. A surge of new holders is thus
 	// noticed before it begins to renew.
 	openWeight = 4
@@ -94,8 +93,7 @@ func (a *loadAverage) addDemand(d demand) {
 
 // addProbe records the delay of a probe that has just ended.
 func (a *loadAverage) addProbe(delay time.Duration) {
-	credible := min(maxDelay, maxHiccup+2*time.Duration(a.delay)) // one pause must not delay a later failover much
-	a.delay = max(a.delay, float64(min(delay, credible)))
+	a.delay = max(a.delay, float64(min(delay, failover.MaxCPUDelay)))
 	a.addLateTime(delay, a.shareOf(a.recurring))
 }
 
@@ -219,7 +217,8 @@ func (m *loadMeter) current() (average loadAverage) {
 	return average
 }
 
-// cpuDelay returns the recent peak of the time for which this node's work has waited for a CPU.
+// cpuDelay returns the recent peak of the time for which this node's work has waited for a CPU, up to
+// [failover.MaxCPUDelay].
 func (m *loadMeter) cpuDelay() time.Duration { return time.Duration(m.current().delay) }
 
 // saturation returns the load as a multiple of its limit.

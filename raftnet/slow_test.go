@@ -85,20 +85,6 @@ func TestCommittingLeaderIsNotDeposedForLatePings(t *testing.T) {
 	})
 }
 
-// One long delay is a pause of the process. It must not earn the leader the time that a lasting lack of CPU does.
-func TestLeaderThatFreezesAfterAPauseIsDeposedSoon(t *testing.T) {
-	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {
-		l.cpuDelay.Store(int64(time.Second))
-		require.NoError(t, l.Tick(t.Context())) // starts a probe
-		time.Sleep(100 * time.Millisecond)
-		l.cpuDelay.Store(0)
-		time.Sleep(1100 * time.Millisecond)
-		require.NotZero(t, l.Health().CPUDelay)
-		c.isolate(l)
-		c.awaitFailover(l, time.Second)
-	})
-}
-
 // A leader that is short of CPU waits for one during each write, so its disk looks slow. Its successor's would too.
 func TestLeaderThatIsShortOfCPUDoesNotBlameItsDisk(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, _ []*member) {

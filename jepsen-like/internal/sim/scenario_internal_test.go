@@ -211,9 +211,16 @@ func (s *scenario) awaitEpoch(i int, key string, epoch uint64) {
 // newHolder returns holder i and a function that closes it.
 func (s *scenario) newHolder(i int, ttl time.Duration) (h *holder.Holder, cleanup func()) {
 	s.t.Helper()
+	return s.newHolderWith(i, holder.Config{TTL: ttl})
+}
+
+// newHolderWith is newHolder with more settings.
+func (s *scenario) newHolderWith(i int, config holder.Config) (h *holder.Holder, cleanup func()) {
+	s.t.Helper()
 	client, err := client.Dial(s.Endpoints(), client.WithDialer(s.dialFrom(holderHost(i))))
 	require.NoError(s.t, err)
-	h, err = holder.New(client, holder.Config{Owner: fmt.Sprintf("h%d", i+1), TTL: ttl, Clock: s.holders[i].clock})
+	config.Owner, config.Clock = fmt.Sprintf("h%d", i+1), s.holders[i].clock
+	h, err = holder.New(client, config)
 	if err != nil {
 		s.t.Fatal(errors.Join(err, client.Close()))
 	}

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"context"
 	"fmt"
 	"testing"
 	"time"
@@ -9,8 +10,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy"
 )
 
 // When renewals use too much of the leader's capacity, it rejects new leases in order to keep the existing
@@ -111,4 +114,52 @@ func TestStarvedLeaderStaysAndRecovers(t *testing.T) {
 		require.NoError(s.t, s.Stop(leader))
 		assert.Less(s.t, s.writeFor(k.client, time.Second).gap, 500*time.Millisecond, "the gap in a later failover")
 	})
+}
+
+// The leader gets worse, as on a host that runs out of memory, and finally fails. Holders with a proxy's default timing
+// must keep their leases.
+func TestWorseningLeaderFencesNoProxy(t *testing.T) {
+	const ms = time.Millisecond
+	for name, fail := range map[string]func(s *scenario, leader int){
+		"stops":      func(s *scenario, leader int) { s.setPaused(leader, true) },
+		"disk hangs": func(s *scenario, leader int) { s.setDisk(leader, faults.DiskHanging) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			runSlowScenario(t, func(s *scenario, leader int) {
+				k, closeClient := track(s)
+				defer closeClient()
+				defaults := proxy.DefaultConfig()
+				timing := defaults.Holder()
+				const holders = 8
+				var unfenced []context.Context
+				for i := range holders {
+					h, cleanup := s.newHolderWith(i%2, timing)
+					defer cleanup()
+					k.hold(h, fmt.Sprint("k", i))
+					unfenced = append(unfenced, k.held[i].Context())
+					time.Sleep(timing.RenewInterval / holders) // spreads the renewals
+				}
+				time.Sleep(2 * timing.TTL)
+
+				leaderChanges := s.countLeaderChanges()
+				for pause := 200 * ms; pause <= time.Second; pause += 100 * ms {
+					s.machines[leader].cpuDelay.Store(int64(pause)) // a paused node's own timers run on
+					time.Sleep(pause + 300*ms)
+					s.setPaused(leader, true)
+					time.Sleep(pause)
+					s.setPaused(leader, false)
+				}
+				time.Sleep(300 * ms)
+				assert.Zero(s.t, leaderChanges(), "leader changes during the pauses")
+
+				fail(s, leader)
+				time.Sleep(2 * timing.TTL)
+				for _, ctx := range unfenced {
+					assert.NoError(s.t, context.Cause(ctx))
+				}
+				s.setPaused(leader, false)
+				starve(s, leader, 0)
+			})
+		})
+	}
 }

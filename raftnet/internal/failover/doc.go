@@ -36,8 +36,8 @@
 // works. The last row needs neither backoff nor roundTrip, because comparing the two disks shows directly whether an
 // election would help.
 //
-// A leader that is short of CPU reports how long its work waits for one. The 300 ms then grow by four times that delay,
-// and the 1.2 s in proportion.
+// A leader that is short of CPU reports how long its work waits for one, up to [MaxCPUDelay]. The 300 ms then grow by
+// four times that delay. The result also replaces the 1.2 s, if it is longer.
 //
 // Time in which the follower is itself paused or blocked does not count against the leader.
 //

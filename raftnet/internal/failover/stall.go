@@ -61,6 +61,9 @@ func (d *Detector) measureStallLocked(s Status, leader *link) (began time.Time, 
 	stalled := min(leader.report.Stalled, sinceSelfStalled, sinceCommit)
 	began = reportedAt.Add(-stalled)
 
+	// The stall continues while the leader is silent. Otherwise a leader could use up one threshold after the other.
+	stalled += leader.silence()
+
 	// There are two thresholds, and it is enough to reach one. The general threshold has allowances for slow links and
 	// for earlier elections that did not help.
 	overGeneral := stalled - d.thresholdLocked(s, d.leaderStallLocked(s))

@@ -20,6 +20,14 @@ const (
 	stallFactor = 4
 )
 
+// MaxCPUDelay is the greatest CPU delay that a node reports, and so limits the time that a leader can earn by being
+// late.
+//
+// With the default settings, a healthy quorum must replace its leader before a proxy with the default TTL is fenced. So
+// the highest threshold, the pings that notice it, the election and the client's next attempt together must be shorter
+// than the outage that such a proxy survives. TestFailoverFitsTheDeadlineOfAProxy checks that.
+const MaxCPUDelay = 250 * time.Millisecond
+
 // AllowForCPU extends the tolerated silence of a node whose work waits up to cpuDelay for a CPU.
 func AllowForCPU(silence, cpuDelay time.Duration) time.Duration {
 	return silence + delayFactor*cpuDelay
@@ -34,9 +42,10 @@ func (d *Detector) leaderSilenceLocked(s Status) time.Duration {
 	return d.cfg.MinSilence
 }
 
-// leaderStallLocked returns the lowest threshold for a stall of the current leader.
+// leaderStallLocked returns the lowest threshold for a stall of the current leader. A lack of CPU excuses a stall for
+// as long as it excuses silence.
 func (d *Detector) leaderStallLocked(s Status) time.Duration {
-	return stallFactor * d.leaderSilenceLocked(s)
+	return max(d.minStall(), d.leaderSilenceLocked(s))
 }
 
 // thresholdLocked returns how long the leader may be silent or stalled. That is base, doubled for each election whose
