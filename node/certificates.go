@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"crypto/x509"
 	"fmt"
 	"net"
 	"strings"
@@ -52,7 +53,7 @@ func (n *Node) openCertificate(use string, files tlsfiles.Files, ports ...*net.L
 		return nil, nil
 	}
 	onReloadError := func(err error) { n.deps.Logger.Error("cannot reload certificates", "error", err) }
-	source, err := tlsfiles.Open(files, onReloadError)
+	source, err := tlsfiles.Open(files, onReloadError, n.certificateChecks(use)...)
 	if err != nil {
 		return nil, fmt.Errorf("%s TLS: %w", use, err)
 	}
@@ -74,6 +75,16 @@ func (n *Node) openCertificate(use string, files tlsfiles.Files, ports ...*net.L
 	n.wg.Go(func() { n.watchExpiry(n.ctx, use, source) })
 	n.closeRevoked(use, source, ports)
 	return source, nil
+}
+
+// certificateChecks returns what a renewed certificate must pass. use is "client" or "peer".
+func (n *Node) certificateChecks(use string) []tlsfiles.Check {
+	if use == "peer" {
+		return peer.CertificateChecks(n.cfg.ID)
+	}
+	// The CA bundle verifies clients, and need not have signed this certificate.
+	host, _, _ := net.SplitHostPort(n.cfg.APIAddr)
+	return []tlsfiles.Check{tlsfiles.Allows(x509.ExtKeyUsageServerAuth), tlsfiles.Names(host)}
 }
 
 // unauthenticatedPorts returns the ports that do not require TLS and listen on a non-loopback address.

@@ -3,6 +3,7 @@ package proxy
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"fmt"
 	"net"
 	"net/http"
@@ -50,12 +51,23 @@ func (c *Config) parseAddress(address string) (*url.URL, error) {
 	return u, nil
 }
 
-// checkCertificate fails if other proxies would reject the certificate for the advertised address.
+// checkCertificate fails if other proxies would reject the certificate for the advertised address. From then on,
+// reloads check that address too.
 func (p *proxy) checkCertificate(advertised *url.URL) error {
 	if p.certificates == nil {
 		return nil
 	}
-	if err := p.certificates.Client().Certificates[0].Leaf.VerifyHostname(advertised.Hostname()); err != nil {
+	p.host.Store(new(advertised.Hostname()))
+	return p.namesAdvertisedHost([]*x509.Certificate{p.certificates.Client().Certificates[0].Leaf}, nil)
+}
+
+// namesAdvertisedHost is a check for package tlsfiles.
+func (p *proxy) namesAdvertisedHost(certificates []*x509.Certificate, _ *x509.CertPool) error {
+	host := p.host.Load()
+	if host == nil {
+		return nil
+	}
+	if err := certificates[0].VerifyHostname(*host); err != nil {
 		return fmt.Errorf("--listen-tls-cert must name the host in --advertise: %w", err)
 	}
 	return nil

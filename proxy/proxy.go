@@ -3,6 +3,7 @@ package proxy
 import (
 	"cmp"
 	"context"
+	"crypto/x509"
 	"errors"
 	"log/slog"
 	"net"
@@ -68,6 +69,7 @@ type proxy struct {
 
 	app       atomic.Pointer[application] // the latest run, or nil
 	current   atomic.Pointer[instance]    // the latest instance; not nil once the server runs
+	host      atomic.Pointer[string]      // the advertised host; nil before the first instance, and without TLS
 	listening atomic.Bool                 // the server runs
 	tasks     sync.WaitGroup              // the goroutines for which Run waits
 }
@@ -155,7 +157,7 @@ func newProxy(cluster ondemand.Store, c *Config) (*proxy, error) {
 	if c.TLS.Set() {
 		p.certificates, err = tlsfiles.Open(c.TLS, func(err error) {
 			c.Log.Error("cannot reload the certificates", "error", err)
-		})
+		}, tlsfiles.Trusted(x509.ExtKeyUsageServerAuth), p.namesAdvertisedHost)
 		if err != nil {
 			return nil, err
 		}

@@ -242,9 +242,19 @@ func TestProxyForwardsOverTLSAndTakesOverAtExit(t *testing.T) {
 	misnamed.listen()
 	require.Contains(t, misnamed.finish(t).stderr, "must name the host")
 
-	// Send requests with forged headers to both proxies. The first request makes a the owner.
 	a := startProxy(t, cluster, flags...)
 	b := startProxy(t, cluster, flags...)
+
+	// Nor may a renewal drop that address. The requests below need the previous certificate.
+	require.NoError(t, certs.Issue(dir, certs.Request{Name: "proxy", Hosts: []string{"other"}}, time.Now()))
+	for _, p := range []*proxied{a, b} {
+		p.signal(t, syscall.SIGHUP)
+		polltest.Eventually(t, waitTimeout, "the proxy rejects the renewal", func() bool {
+			return strings.Contains(p.stderr.String(), "must name the host")
+		})
+	}
+
+	// Send requests with forged headers to both proxies. The first request makes a the owner.
 	for _, p := range []*proxied{a, b} {
 		p.url = "https" + strings.TrimPrefix(p.url, "http")
 		p.http.Transport.(*http.Transport).TLSClientConfig = &tls.Config{

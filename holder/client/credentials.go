@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"crypto/x509"
 	"fmt"
 	"net"
 	"os"
@@ -76,7 +77,7 @@ func (c *conns) loadCredentials() error {
 		return err
 	}
 	logFailure := func(err error) { c.availability.Log.Error("TLS reload failed", "error", err) }
-	source, err := tlsfiles.Open(c.dialer.tls, logFailure)
+	source, err := tlsfiles.Open(c.dialer.tls, logFailure, tlsfiles.Allows(x509.ExtKeyUsageClientAuth))
 	if err != nil {
 		return fmt.Errorf("load client certificates: %w", err)
 	}

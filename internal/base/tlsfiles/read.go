@@ -18,7 +18,9 @@ import (
 // material is the content of the files.
 type material struct {
 	certificate tls.Certificate
-	authorities *x509.CertPool
+	chain       []*x509.Certificate // certificate, parsed
+	bundle      []byte
+	authorities *x509.CertPool // bundle, parsed
 	expires     time.Time
 	caExpires   time.Time
 }
@@ -37,6 +39,11 @@ func read(files Files) (material, error) {
 		return material{}, fmt.Errorf("load certificate %s with key %s: %w", files.Cert, files.Key, err)
 	}
 
+	parsed, err := x509.ParseCertificates(slices.Concat(certificate.Certificate...))
+	if err != nil {
+		return material{}, fmt.Errorf("load certificate %s: %w", files.Cert, err)
+	}
+
 	text, err := os.ReadFile(files.CA)
 	if err != nil {
 		return material{}, err
@@ -51,7 +58,7 @@ func read(files Files) (material, error) {
 		return material{}, fmt.Errorf("%s has a truncated or corrupt PEM block", files.CA)
 	}
 	expires, caExpires := expiry(certificate, text)
-	return material{certificate, authorities, expires, caExpires}, nil
+	return material{certificate, parsed, text, authorities, expires, caExpires}, nil
 }
 
 // expiry returns when this process's certificate stops being accepted, and when its issuers do.

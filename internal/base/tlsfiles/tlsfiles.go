@@ -68,7 +68,8 @@ const checkInterval = time.Second
 // No goroutine watches the files. Instead, each use, such as a handshake, calls reloadIfChanged, which compares their
 // sizes and modification times.
 type Source struct {
-	files Files
+	files  Files
+	checks []Check
 	// onReloadError is called when a reload fails.
 	onReloadError func(error)
 
@@ -77,6 +78,7 @@ type Source struct {
 	seen           [3]stamp  // of the certificate, key and CA files at that time
 	lastReadFailed bool      // so current is older than the files
 	current        material
+	passed         []bool                    // which checks the current certificate passed when it was loaded
 	conns          map[connID]*revocableConn // the connections that [Source.CloseRevoked] checks
 }
 
@@ -86,17 +88,22 @@ type stamp struct {
 	modified time.Time
 }
 
-// Open loads the files. If onReloadError is not nil, it is called when a later reload fails.
-func Open(files Files, onReloadError func(error)) (*Source, error) {
+// Open loads the files. If onReloadError is not nil, it is called when a later reload fails. A reload also
+// checks the certificate's dates and applies checks; see [Check].
+func Open(files Files, onReloadError func(error), checks ...Check) (*Source, error) {
 	s := &Source{files: files, onReloadError: onReloadError, conns: map[connID]*revocableConn{}}
+	s.checks = append([]Check{validNow}, checks...)
+	s.passed = make([]bool, len(s.checks))
 	if s.onReloadError == nil {
 		s.onReloadError = func(error) {}
 	}
 	s.seen = s.stamps()
 	s.checkedAt = time.Now()
-	var err error
-	s.current, err = read(files)
-	return s, err
+	m, err := read(files)
+	if err != nil {
+		return s, err
+	}
+	return s, s.adoptLocked(m) // s is not shared yet
 }
 
 func (s *Source) stamps() [3]stamp {
@@ -123,7 +130,8 @@ func (s *Source) reloadIfChanged() material {
 		s.lastReadFailed = false
 		s.readLocked()
 	} else if s.lastReadFailed {
-		// Retry although the files are unchanged. The cause may have been a permission, or a lack of file descriptors.
+		// Retry although the files are unchanged. The cause may have been a permission, a lack of file descriptors,
+		// or a certificate that was not valid yet.
 		s.readLocked()
 	}
 	return s.current
@@ -144,8 +152,9 @@ func (s *Source) Reload() {
 func (s *Source) readLocked() {
 	reloaded, err := read(s.files)
 	if err == nil {
-		s.current = reloaded
-	} else if !s.lastReadFailed {
+		err = s.adoptLocked(reloaded)
+	}
+	if err != nil && !s.lastReadFailed {
 		s.onReloadError(fmt.Errorf("TLS reload failed; keeping the previous certificates: %w", err))
 	}
 	s.lastReadFailed = err != nil

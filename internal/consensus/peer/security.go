@@ -30,6 +30,17 @@ type Security struct {
 	Required bool
 }
 
+// CertificateChecks returns the checks that peers apply to the certificate of the node named id.
+func CertificateChecks(id string) []tlsfiles.Check {
+	return []tlsfiles.Check{
+		tlsfiles.Trusted(x509.ExtKeyUsageServerAuth),
+		tlsfiles.Trusted(x509.ExtKeyUsageClientAuth),
+		func(certificates []*x509.Certificate, _ *x509.CertPool) error {
+			return checkCertificate(certificates[0], id)
+		},
+	}
+}
+
 // tlsRecord is the first byte of a TLS connection. A plain one begins with handshakeMagic.
 const tlsRecord = 0x16
 

@@ -155,7 +155,7 @@ func TestCertificateExpiryIsReported(t *testing.T) {
 	}
 }
 
-// A node's certificate for clients expires while it runs. The status from another node must show that, until the files
+// A node's certificate for clients has expired. The status from another node must show that, until the files
 // are replaced.
 func TestNodeWithAnExpiredCertificateIsUnhealthy(t *testing.T) {
 	t.Parallel()
@@ -164,11 +164,12 @@ func TestNodeWithAnExpiredCertificateIsUnhealthy(t *testing.T) {
 	secure := c.configure
 	o := observe(c, nil)
 	observed := c.configure
+	expires := time.Now().Add(time.Hour)
 	c.configure = func(cfg *node.Config, deps *node.Deps) {
 		secure(cfg, deps)
 		observed(cfg, deps)
 		if cfg.ID == "n1" {
-			cfg.TLS = a.files("api", "127.0.0.1")
+			cfg.TLS = a.filesUntil(expires, "api", "127.0.0.1")
 		}
 	}
 	c.startAll()
@@ -184,7 +185,9 @@ func TestNodeWithAnExpiredCertificateIsUnhealthy(t *testing.T) {
 		})
 	}
 	awaitProblem("")
-	a.filesUntil(time.Now().Add(time.Second), "api", "127.0.0.1")
+	c.Stop(0) // a reload would reject an expired certificate
+	expires = time.Now()
+	c.Start(0)
 	awaitProblem("certificate expired")
 	c.eventually("the node logs it", func(context.Context) bool { return strings.Contains(o.logs["n1"].String(), "has expired") })
 	a.files("api", "127.0.0.1")

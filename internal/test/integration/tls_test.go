@@ -202,6 +202,33 @@ func TestCertificatesAreReloaded(t *testing.T) {
 	}
 }
 
+// Both ports get a certificate for another node at another host. The node must keep the previous ones, and say so.
+func TestCertificatesThatWouldBeRejectedAreNotReloaded(t *testing.T) {
+	t.Parallel()
+	a := newAuthority(t)
+	c := secureCluster(t, a, 1)
+	secure := c.configure
+	o := observe(c, nil)
+	observed := c.configure
+	c.configure = func(cfg *node.Config, deps *node.Deps) {
+		secure(cfg, deps)
+		observed(cfg, deps)
+	}
+	c.startAll()
+	cert, key := certs.Paths(a.dir, "n1")
+	other := a.files("n9", "192.0.2.1")
+	write(t, key, read(t, other.Key))
+	write(t, cert, read(t, other.Cert))
+	for config, cause := range map[string]string{"tls_peer": "certificate is for", "tls_client": "not 127.0.0.1"} {
+		c.eventually("the node rejects "+config, func(context.Context) bool {
+			failed := o.count(t, "n1", "leasenode_config_reload_failed", config) == 1
+			return failed && strings.Contains(o.logs["n1"].String(), cause)
+		})
+	}
+	_, err := c.dial().Get(c.within(time.Minute), lease.GetRequest{Key: "k"})
+	require.NoError(t, err)
+}
+
 func read(t testing.TB, path string) []byte {
 	t.Helper()
 	text, err := os.ReadFile(path)

@@ -1,0 +1,77 @@
+package tlsfiles
+
+import (
+	"crypto/x509"
+	"fmt"
+	"slices"
+	"time"
+)
+
+// A Check returns an error if the other side of a connection would reject certificates, which has the leaf first.
+// authorities is this process's own CA bundle.
+//
+// Open connections hide a bad renewal until they are lost, which is typically during a failover. So a reload rejects a
+// certificate that fails a check that the previous one passed when it was loaded. A check that never passed does not
+// count: the other side may have other CAs, or use another name.
+type Check func(certificates []*x509.Certificate, authorities *x509.CertPool) error
+
+// Trusted checks that the CA bundle accepts the certificate for usage.
+func Trusted(usage x509.ExtKeyUsage) Check {
+	return func(certificates []*x509.Certificate, authorities *x509.CertPool) error {
+		return chain{certificates, usage, time.Now()}.verify(authorities)
+	}
+}
+
+// Allows checks the extended key usage of the leaf. It is for a certificate whose CA need not be in the bundle.
+func Allows(usage x509.ExtKeyUsage) Check {
+	return func(certificates []*x509.Certificate, _ *x509.CertPool) error {
+		itself := x509.NewCertPool()
+		itself.AddCert(certificates[0])
+		return chain{certificates[:1], usage, certificates[0].NotBefore}.verify(itself)
+	}
+}
+
+// Names checks that the certificate is valid for host.
+func Names(host string) Check {
+	return func(certificates []*x509.Certificate, _ *x509.CertPool) error {
+		return certificates[0].VerifyHostname(host)
+	}
+}
+
+// validNow is the [Check] that every source has.
+func validNow(certificates []*x509.Certificate, _ *x509.CertPool) error {
+	leaf, now := certificates[0], time.Now()
+	if now.Before(leaf.NotBefore) || now.After(leaf.NotAfter) {
+		return fmt.Errorf("certificate has expired or is not yet valid: it is valid from %s to %s",
+			leaf.NotBefore.Format(time.RFC3339), leaf.NotAfter.Format(time.RFC3339))
+	}
+	return nil
+}
+
+// adoptLocked makes m the current material. If its certificate fails a [Check] that counts, it adopts only the CA
+// bundle, so that the removal of a CA is never delayed, and returns an error.
+func (s *Source) adoptLocked(m material) error {
+	passed := make([]bool, len(s.checks))
+	for i, check := range s.checks {
+		if len(m.chain) == 0 { // a client with a token
+			break
+		}
+		err := check(m.chain, m.authorities)
+		if err != nil && s.passed[i] {
+			s.current = s.current.withBundleOf(m)
+			return fmt.Errorf("%s would be rejected: %w", s.files.Cert, err)
+		}
+		passed[i] = err == nil
+	}
+	s.current, s.passed = m, passed
+	return nil
+}
+
+// withBundleOf returns m with the CA bundle of other.
+func (m material) withBundleOf(other material) material {
+	if !slices.Equal(m.bundle, other.bundle) { // a new pool makes CloseRevoked verify every connection again
+		m.bundle, m.authorities = other.bundle, other.authorities
+		m.expires, m.caExpires = expiry(m.certificate, m.bundle)
+	}
+	return m
+}
