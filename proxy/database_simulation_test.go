@@ -64,6 +64,9 @@ func (a *notesApp) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch style(path.Base(r.URL.Path)) {
 	case "grow": // like a journal of a transaction that never ends
 		_ = os.WriteFile(r.Header.Get("Leasenode-Database")+"-spill", make([]byte, 8<<20), 0o600)
+	case "fail": // without opening the database
+		status, _ := strconv.Atoi(r.URL.RawQuery)
+		w.WriteHeader(status)
 	case plain:
 		fmt.Fprintln(w, a.execute(r))
 	case bodiless:

@@ -111,14 +111,8 @@ func (e *exchange) RoundTrip(r *http.Request) (*http.Response, error) {
 	if err := e.sendToApp(r); err != nil {
 		return nil, err
 	}
-	if e.hasKey() && acceptsKey(e.request.in, e.appResponse) {
-		e.routes[0].Approve()
-		if d := e.tenant().database; d != nil {
-			d.NoteSuccess()
-			if e.instance.leaderOnly && isWrite(e.request.in) {
-				d.NoteWrite()
-			}
-		}
+	if e.hasKey() {
+		e.noteResponse()
 	}
 	if err := e.claimCreatedKeyLocked(); err != nil {
 		return nil, notPlacedError{cause: err, message: classify(err).message}
@@ -138,6 +132,24 @@ func (e *exchange) RoundTrip(r *http.Request) (*http.Response, error) {
 		}
 	}
 	return response, nil
+}
+
+// noteResponse tells the request's key and its database what the response shows about them.
+func (e *exchange) noteResponse() {
+	accepted := acceptsKey(e.request.in, e.appResponse)
+	if accepted {
+		e.routes[0].Approve()
+	}
+	d := e.tenant().database
+	if d == nil {
+		return
+	}
+	if accepted || isInternalError(e.appResponse) {
+		d.NoteResponse()
+	}
+	if accepted && e.instance.leaderOnly && isWrite(e.request.in) {
+		d.NoteWrite()
+	}
 }
 
 // sendToApp sends the request, and waits for the response's header.
@@ -201,6 +213,14 @@ func acceptsKey(r *http.Request, response *http.Response) bool {
 	code := response.Header.Get("Grpc-Status") // a call that fails before its first message has it in the header
 	failed := response.StatusCode >= http.StatusBadRequest || (code != "" && code != "0")
 	return !failed && r.Method != http.MethodOptions
+}
+
+// isInternalError reports whether response is what a server sends after an unexpected error, such as a database that it
+// cannot open. An invented key or an overload has another status.
+func isInternalError(response *http.Response) bool {
+	const unknown, internal = "2", "13"
+	code := response.Header.Get("Grpc-Status")
+	return response.StatusCode == http.StatusInternalServerError || code == unknown || code == internal
 }
 
 // isWrite reports whether the method of r suggests that it changes something.

@@ -18,7 +18,8 @@ import (
 // Why the leader's start is not complete, or has failed; see [startError].
 const (
 	hintUnopened = "the application has not opened its database, so its writes would be lost; " +
-		"it must read the file that $LEASENODE_DATABASE names as it starts, or for GET / or --health"
+		"it must run as the proxy's user, and read the file that $LEASENODE_DATABASE names as it starts, " +
+		"or for GET / or --health"
 	hintPortTaken = "the command's port is taken; stop the process that listens there, or change --upstream"
 	hintForeign   = "the server on the command's port is not one of its processes, and could outlive the lease; " +
 		"stop that server or, for a container, run the proxy inside it"

@@ -147,6 +147,21 @@ func TestLeaderThatCommitsOnlyInItsStartIsWarned(t *testing.T) {
 	})
 }
 
+// An application that runs as another user fails every request. One that rejects an invented key is not at fault.
+func TestApplicationThatFailsWithoutItsDatabaseIsWarned(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		r := s.start()
+		r.read("other")
+		for _, status := range []string{"401", "404", "503", "500"} {
+			require.NotContains(s, r.log.String(), "without opening the database")
+			for range 5 {
+				require.Contains(s, r.get("/t/acme/fail?"+status), status)
+			}
+		}
+		require.Regexp(s, "without opening the database.*same user", r.log.String())
+	})
+}
+
 // A program that needs another journal mode would otherwise work until its first handover.
 func TestLeaderFindsANewDatabaseInWALMode(t *testing.T) {
 	simulateNotes(t, func(s *notesService) {

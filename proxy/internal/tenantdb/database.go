@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"math"
+	"os"
 	"sync"
 	"sync/atomic"
 
@@ -39,7 +40,7 @@ type Database struct {
 	// requests works like a read-write lock whose waits can time out. Each request to the application takes one
 	// unit, and a checkpoint takes all of them; see [Database.BeginRequest].
 	requests       *semaphore.Weighted
-	successes      atomic.Int64   // see [Database.NoteSuccess]
+	responses      atomic.Int64   // see [Database.NoteResponse]
 	writes         atomic.Int64   // see [Database.NoteWrite]
 	checkpointDue  atomic.Bool    // the application is waiting for one
 	uploadDue      chan struct{}  // wakes uploadLoop
@@ -98,23 +99,25 @@ func (d *Database) EndRequest() { d.requests.Release(1) }
 // [Manager.OpenTentatively], [Database.Accept] must have succeeded.
 func (d *Database) Used() bool { return d.copy.Used() }
 
-// unusedSuccesses is how many successful responses suggest that the application should have opened its database.
-const unusedSuccesses = 5
+// unusedResponses is how many responses suggest that the application should have opened its database.
+const unusedResponses = 5
 
-// NoteSuccess records that the application has served a request successfully. If it does that repeatedly without ever
-// reading the database, its commits may be going to another file, as in a container that does not share TMPDIR.
-func (d *Database) NoteSuccess() {
-	if !d.copy.Used() && d.successes.Add(1) == unusedSuccesses {
+// NoteResponse records a response for which the application has probably needed the database. If it responds repeatedly
+// without ever reading that, it may lack the permission, or its commits may be going to another file, as in a container
+// that does not share TMPDIR.
+func (d *Database) NoteResponse() {
+	if !d.copy.Used() && d.responses.Add(1) == unusedResponses {
 		d.manager.config.Metrics.unused.Inc()
-		d.log.Warn("the application responds without opening the database; if it writes to any other file, "+
-			"or sees another file system at this path, its commits are not stored", "path", d.Path())
+		d.log.Warn("the application responds without opening the database; it must run as the same user as the proxy; "+
+			"if it writes to any other file, or sees another file system at this path, its commits are not stored",
+			"path", d.Path(), "uid", os.Geteuid())
 	}
 }
 
 // NoteWrite records a successful request that probably should have committed. If the first few commit nothing, the
 // application may have used the database only for its start, as when a migration has the right path and the server has not.
 func (d *Database) NoteWrite() {
-	if d.writes.Add(1) != unusedSuccesses {
+	if d.writes.Add(1) != unusedResponses {
 		return
 	}
 	if state, err := d.copy.State(); err == nil && state == d.acceptedState {

@@ -356,8 +356,8 @@ func TestApplicationThatNeverOpensItsDatabaseIsReported(t *testing.T) {
 	reader, other := r.start(acme), r.start("notes/other")
 	reader.notes()
 	for range 20 {
-		reader.NoteSuccess()
-		other.NoteSuccess()
+		reader.NoteResponse()
+		other.NoteResponse()
 	}
 	require.Equal(t, 1, strings.Count(r.log.String(), "without opening the database"))
 	require.Regexp(t, "without opening the database.*key=notes/other", r.log.String())
