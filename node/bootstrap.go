@@ -79,8 +79,9 @@ func (n *Node) bootstrapOrJoin(ctx context.Context) (peer.Membership, string, er
 	defer n.cannotInit.Store(nil)
 
 	joinAdvice := fmt.Sprintf(`node %q is waiting to join an existing cluster: `+
-		`run "leasenode member replace %[1]s" if it lost its data, otherwise "leasenode member add %[1]s"`,
-		n.cfg.ID)
+		`run "leasenode member replace %[1]s" if it lost its data, otherwise "leasenode member add %[1]s"; `+
+		`if a majority of the nodes have lost their data, %[2]s`,
+		n.cfg.ID, peer.QuorumLossAdvice)
 	// Case 1: the node was started with --join.
 	if len(n.cfg.Join) > 0 {
 		n.cannotInit.Store(&lease.InitError{Problem: joinAdvice})

@@ -2,7 +2,6 @@ package peer
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -115,7 +114,7 @@ func Bootstrap(ctx context.Context, port *Port, cfg BootstrapConfig) (Membership
 		select {
 		case <-ctx.Done():
 			return Membership{}, fmt.Errorf("initialize the cluster: waiting for %s: %w",
-				b.withMismatches(b.waitingFor()), context.Cause(ctx))
+				b.withCauses(b.waitingFor()), context.Cause(ctx))
 		case <-b.changed:
 		case <-time.After(bootstrapRetry):
 		}
@@ -151,19 +150,16 @@ func (b *bootstrapper) dialAll(ctx context.Context, port *Port) {
 		dials.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, port.handshakeTimeout())
 			defer cancel()
-			conn, _, err := port.dial(ctx, id, PurposeBootstrap)
+			conn, response, err := port.dial(ctx, id, PurposeBootstrap)
 			if b.outcome().err != nil {
 				abort()
 			}
+			b.mu.Lock()
+			b.roster.recordDial(id, err)
+			b.mu.Unlock()
 			if err == nil {
 				_ = conn.Close() // the handshake is all that was needed
-				return
-			}
-
-			b.mu.Lock()
-			b.roster.recordUnreachable(id)
-			b.mu.Unlock()
-			if _, rejected := errors.AsType[*RejectedError](err); rejected {
+			} else if response.Rejection != "" { // the port has logged any other error
 				b.warn(id, "peer rejected bootstrap handshake", "error", err)
 			}
 		})

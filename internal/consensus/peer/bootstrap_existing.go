@@ -52,6 +52,9 @@ func (b *bootstrapper) isMeantForClusterOf(h Handshake) bool {
 	return isMember || wasInitial || fromListedNode
 }
 
+// QuorumLossAdvice accompanies the advice to replace a member, which cannot succeed without a quorum.
+const QuorumLossAdvice = `see "Recover from quorum loss" in docs/operations/disaster-recovery.md`
+
 // ClusterExistsError means that a bootstrap has found an existing cluster, and no initial member has confirmed that it
 // was created with this data directory. The node must call [Join].
 type ClusterExistsError struct {
@@ -64,8 +67,8 @@ func (e *ClusterExistsError) Error() string {
 		return fmt.Sprintf("a node in --cluster already belongs to cluster %s, of which %q is not a member: correct --cluster, or add this node (leasenode member add %s)",
 			e.Members.ClusterID(), e.ID, e.ID)
 	}
-	return fmt.Sprintf("cluster %s knows %q with another data directory: use that directory (never an older copy) or, if it is lost or corrupt, replace the member (leasenode member replace %s), which needs a quorum of the others",
-		e.Members.ClusterID(), e.ID, e.ID)
+	return fmt.Sprintf("cluster %s knows %q with another data directory: use that directory (never an older copy) or, if it is lost or corrupt, replace the member (leasenode member replace %s), which needs a quorum of the others; without one, %s",
+		e.Members.ClusterID(), e.ID, e.ID, QuorumLossAdvice)
 }
 
 // noteCaller handles a member of some cluster that has dialed this node during its bootstrap. That happens when

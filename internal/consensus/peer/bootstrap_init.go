@@ -117,7 +117,7 @@ func (b *bootstrapper) preview(req lease.InitRequest) (Membership, error) {
 		return Membership{}, &lease.InitError{Problem: fatalErr.Error()}
 	case len(missing) > 0:
 		return Membership{}, fmt.Errorf("node %q is waiting for %s: %w",
-			b.identity.ID, b.withMismatches(strings.Join(missing, ", ")), lease.ErrUnavailable)
+			b.identity.ID, b.withCauses(strings.Join(missing, ", ")), lease.ErrUnavailable)
 	}
 
 	expected.EpochFloor = req.EpochFloor

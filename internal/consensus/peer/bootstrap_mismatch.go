@@ -2,6 +2,7 @@ package peer
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 )
@@ -46,7 +47,13 @@ func (b *bootstrapper) listMismatches() []string {
 	return all
 }
 
-// withMismatches appends the descriptions of all mismatches to text.
-func (b *bootstrapper) withMismatches(text string) string {
-	return strings.Join(append([]string{text}, b.listMismatches()...), "; ")
+// withCauses appends all mismatches and dial errors to text.
+func (b *bootstrapper) withCauses(text string) string {
+	parts := append([]string{text}, b.listMismatches()...)
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, id := range slices.Sorted(maps.Keys(b.roster.dialErrors)) {
+		parts = append(parts, fmt.Sprintf("%s: %v", id, b.roster.dialErrors[id]))
+	}
+	return strings.Join(parts, "; ")
 }

@@ -11,6 +11,7 @@ type roster struct {
 	incarnations map[string]string        // of this node, and of each node that it has met
 	views        map[string]BootstrapView // the latest report of each other node that responds
 	mismatches   map[string]string        // how a node's list or settings differ from this node's
+	dialErrors   map[string]error         // why the latest dial of a node has failed
 }
 
 func newRoster(own *Identity) roster {
@@ -18,6 +19,7 @@ func newRoster(own *Identity) roster {
 		incarnations: map[string]string{own.ID: own.Incarnation},
 		views:        map[string]BootstrapView{},
 		mismatches:   map[string]string{},
+		dialErrors:   map[string]error{},
 	}
 }
 
@@ -41,5 +43,13 @@ func (r *roster) recordMismatch(id, difference string) {
 	r.mismatches[id] = difference
 }
 
-// recordUnreachable discards the report of node id. The node does not count as agreeing until it responds again.
-func (r *roster) recordUnreachable(id string) { delete(r.views, id) }
+// recordDial records the result of dialing node id. After an error, the node does not count as agreeing until it
+// responds again.
+func (r *roster) recordDial(id string, err error) {
+	if err == nil {
+		delete(r.dialErrors, id)
+		return
+	}
+	r.dialErrors[id] = err
+	delete(r.views, id)
+}

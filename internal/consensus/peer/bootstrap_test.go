@@ -119,7 +119,7 @@ func TestWipedNodesCannotBootstrapASecondCluster(t *testing.T) {
 	wiped := []*testPeer{ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))}
 	_, errs := ps.bootstrap(timeoutContext(t, time.Minute), wiped...)
 	for i, err := range errs {
-		if err == nil || !strings.Contains(err.Error(), "another data directory") || !strings.Contains(err.Error(), "quorum") {
+		if err == nil || !strings.Contains(err.Error(), "another data directory") || !strings.Contains(err.Error(), "quorum loss") {
 			t.Errorf("Bootstrap(wiped %s) = %v, want an error about another data directory, and the need for a quorum", wiped[i].identity.ID, err)
 		}
 	}
@@ -284,4 +284,22 @@ func TestBootstrapRejectsMemberListMismatch(t *testing.T) {
 			}
 		})
 	}
+}
+
+// n2 is down at first, and then has a certificate from another CA. n1 must report each cause, and log it only once.
+func TestBootstrapReportsDialErrors(t *testing.T) {
+	ps := newPeers(t, "n1", "n2")
+	ps.security = map[string]*peer.Security{"n1": certFromNewCA(t, "n1"), "n2": certFromNewCA(t, "n2")}
+	n1 := ps.startInitialMember("n1", memdir.New(t), fsm.DefaultSettings())
+	n1.awaitLog(t, "cannot connect to a peer")
+	ps.log = &logtest.Buffer{}
+	ps.open("n2", memdir.New(t))
+	const cause = "certificate signed by unknown authority"
+	polltest.Eventually(t, time.Minute, "init reports the cause", func() bool {
+		_, err := n1.port.Init(t.Context(), lease.InitRequest{})
+		return errors.Is(err, lease.ErrUnavailable) && strings.Contains(err.Error(), cause)
+	})
+	_, _ = n1.port.Init(t.Context(), lease.InitRequest{}) // dials again
+	n1.awaitLog(t, cause)
+	require.Equal(t, 1, strings.Count(n1.log.String(), cause))
 }

@@ -5,7 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
+	"strings"
 	"time"
+	"unicode"
 )
 
 // This file opens the outgoing connections of a [Port]. Each begins with an exchange of handshakes, after which
@@ -83,12 +86,16 @@ func (p *Port) dialWith(ctx context.Context, id string, handshake Handshake) (ne
 
 	conn, err := p.connect(ctx, addr)
 	if err != nil {
+		p.logDial(ctx, addr, err)
 		return nil, Handshake{}, fmt.Errorf("dial node %q: %w", id, err)
 	}
 
 	response, err := p.exchange(ctx, conn, handshake)
 	if err == nil {
 		err = p.checkResponse(id, addr, handshake.Purpose, response)
+	}
+	if response.Rejection == "" { // a rejection has its own message
+		p.logDial(ctx, addr, err)
 	}
 	if err != nil {
 		_ = conn.Close()
@@ -98,6 +105,35 @@ func (p *Port) dialWith(ctx context.Context, id string, handshake Handshake) (ne
 		p.cfg.OnDialed(conn.RemoteAddr())
 	}
 	return conn, response, nil
+}
+
+// maxDialErrors limits the errors that are logged for one address until a dial succeeds.
+const maxDialErrors = 8
+
+// logDial logs why a dial of addr has failed, so that the loops that retry need not. It logs each cause once, until
+// it is called with a nil error.
+func (p *Port) logDial(ctx context.Context, addr string, err error) {
+	if errors.Is(ctx.Err(), context.Canceled) {
+		return
+	}
+	if err == nil {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		delete(p.dialErrors, addr)
+		return
+	}
+	// Digits are left out, because the local port and the current time differ between attempts.
+	cause := strings.Join(strings.FieldsFunc(err.Error(), unicode.IsDigit), "")
+	p.mu.Lock()
+	logged := p.dialErrors[addr]
+	isNew := len(logged) < maxDialErrors && !slices.Contains(logged, cause)
+	if isNew {
+		p.dialErrors[addr] = append(logged, cause)
+	}
+	p.mu.Unlock()
+	if isNew {
+		p.cfg.Logger.Warn("cannot connect to a peer; retrying", "addr", addr, "error", err)
+	}
 }
 
 // checkResponse fails if a node other than id has responded at addr, or if either side rejects the other.

@@ -73,6 +73,7 @@ func TestTLSMismatchIsReportedOnBothSides(t *testing.T) {
 	for _, warning := range []string{
 		"[WARN]  rejected peer connection: peer does not use TLS",
 		"[WARN]  rejected peer connection: peer uses TLS",
+		"[WARN]  cannot connect to a peer",
 	} {
 		// A node logs after it responds.
 		polltest.Eventually(t, time.Minute, "a node logs "+warning, func() bool {

@@ -109,10 +109,9 @@ func (j *joiner) requestAll(ctx context.Context) {
 // request sends one join request, and handles its result.
 func (j *joiner) request(ctx context.Context, addr string) {
 	response, err := j.port.handshakeAt(ctx, addr, PurposeJoin)
+	j.port.logDial(ctx, addr, err)
 	if err == nil {
 		j.receive(addr, response)
-	} else if ctx.Err() == nil {
-		j.log(addr, hclog.Warn, "join request failed", "error", err)
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -154,7 +153,8 @@ func (j *joiner) receive(addr string, h Handshake) {
 			"node", h.ID, "cluster", h.Cluster, "expected_cluster", cluster)
 	case known:
 		j.log(wholeCluster, hclog.Warn, "a member with this name has another data directory; use that directory (never an older copy) or, if it is lost or corrupt, replace the member",
-			"cluster", h.Cluster, "peer_addr", member.Addr, "command", "leasenode member replace "+own.ID)
+			"cluster", h.Cluster, "peer_addr", member.Addr, "command", "leasenode member replace "+own.ID,
+			"without_quorum", QuorumLossAdvice)
 	default:
 		j.log(wholeCluster, hclog.Info, "waiting to be added to the cluster",
 			"cluster", h.Cluster, "command", "leasenode member add "+own.ID)

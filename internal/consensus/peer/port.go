@@ -85,6 +85,7 @@ type Port struct {
 	outgoing      map[*activity]struct{} // the dials and connections that silenceLoop watches
 	// rejections are the latest reasons why other nodes have rejected this one.
 	rejections map[string]string
+	dialErrors map[string][]string // the causes that were logged since the last successful dial, by address
 }
 
 // DefaultTimeout is the default of [PortConfig].Timeout, and of raft's election timeout.
@@ -107,6 +108,7 @@ func OpenPort(cfg PortConfig) *Port {
 		handshaking: map[net.Conn]struct{}{},
 		outgoing:    map[*activity]struct{}{},
 		rejections:  map[string]string{},
+		dialErrors:  map[string][]string{},
 	}
 	p.contacted = make(chan struct{}, 1)
 	p.ctx, p.stop = context.WithCancel(context.Background())
