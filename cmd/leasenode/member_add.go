@@ -50,8 +50,10 @@ func (a *app) promote(ctx context.Context, c clusterClient, id string) error {
 		status, err := c.Status(queryCtx)
 		cancel()
 		shouldPromote := false
-		if err == nil { // otherwise poll again
+		if err == nil {
 			shouldPromote = progress.observe(status)
+		} else if ctx.Err() == nil {
+			progress.report("waiting: %s", a.message(&readError{err}))
 		}
 		if shouldPromote {
 			err := a.changeMember(ctx, c, lease.MemberChange{Action: lease.MemberPromote, ID: id})
@@ -60,6 +62,7 @@ func (a *app) promote(ctx context.Context, c clusterClient, id string) error {
 			if !shouldRetry {
 				return err // nil if the node is a voter now
 			}
+			progress.report("waiting: %s", err)
 		}
 		select {
 		case <-ctx.Done():
@@ -76,6 +79,14 @@ type learnerProgress struct {
 	caughtUpSince time.Time // when it caught up; zero while it lags
 	reportedAt    time.Time
 	wasMember     bool // a status has listed it; until then, its absence does not mean a removal
+}
+
+// report prints why the promotion is delayed, at most once per memberReportInterval.
+func (p *learnerProgress) report(format string, args ...any) {
+	if time.Since(p.reportedAt) > memberReportInterval {
+		p.reportedAt = time.Now()
+		p.notice(format, args...)
+	}
 }
 
 // observe records a status, and prints progress periodically. It returns true when it is time to request the promotion,
@@ -102,10 +113,7 @@ func (p *learnerProgress) observe(s client.Status) (shouldPromote bool) {
 		return true
 	case isLagging:
 		p.caughtUpSince = time.Time{}
-		if time.Since(p.reportedAt) > memberReportInterval {
-			p.reportedAt = time.Now()
-			p.notice("%s is catching up: %d of %d log entries applied", p.id, applied, latest)
-		}
+		p.report("%s is catching up: %d of %d log entries applied", p.id, applied, latest)
 		return false
 	case p.caughtUpSince.IsZero():
 		p.caughtUpSince = time.Now()

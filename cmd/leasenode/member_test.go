@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"strings"
 	"testing"
 	"time"
@@ -74,6 +75,18 @@ func TestLearnerMustStayCaughtUp(t *testing.T) {
 	assert.True(t, p.observe(status(0, "follower")), "already promoted by someone else")
 
 	assert.Contains(t, a.stderr.(*strings.Builder).String(), "n4 is catching up: 0 of 5000 log entries applied")
+}
+
+// The wait for a learner has no time limit by default, so it must not be silent while the cluster does not respond.
+func TestPromotionReportsWhyItWaits(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		var stderr strings.Builder
+		a := &app{process: process{stderr: &stderr}, timeout: time.Second}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		assert.Error(t, a.promote(ctx, viewCluster{}, "n4"))
+		assert.Contains(t, stderr.String(), "waiting: ")
+	})
 }
 
 // Replacing the healthy n2 succeeds either way, but has an effect only if a new n2 is pending. Otherwise the command

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/consensus/peer"
 )
 
 // This file prints a "view", which is the cluster's status as one node reports it. view.go chooses that node.
@@ -27,6 +28,7 @@ func (a *app) statusCommand() *cobra.Command {
 		Long: `Show cluster status, preferably from a node that knows a healthy leader. The command also
 works without a leader or quorum.
 
+  quorum   what to do if too few voters are reachable
   state    whether the nodes have the same state checksum (DIGEST) at a common index,
            which can be lower than APPLIED
   latency  commit latency, and the shortest TTL that a nearby holder can renew
@@ -70,6 +72,10 @@ func printStatus(w io.Writer, v view) {
 		{"state", digestsText(s)},
 		{"keys", keysText(s)},
 		{"sessions", strconv.FormatUint(s.Sessions, 10)},
+	}
+	if lacksQuorum(v) {
+		text := "start the nodes that are down; if a majority have lost their data, " + peer.QuorumLossAdvice
+		summary = slices.Insert(summary, 2, []string{"quorum", text})
 	}
 	if s.EntryVersion > 0 {
 		summary = append(summary, []string{"version", versionsText(s)})
@@ -183,6 +189,12 @@ func leaderText(v view) string {
 		return fmt.Sprintf("none: %d of %d voters reachable; no leases are granted without a quorum",
 			voters.reachable, voters.all)
 	}
+}
+
+// lacksQuorum reports whether the cluster exists, and too few of its voters are reachable to elect a leader.
+func lacksQuorum(v view) bool {
+	voters := countVoters(v.Members)
+	return !awaitsInit(v.Status) && !v.hasLeader() && voters.reachable <= voters.all/2
 }
 
 // awaitsInit reports whether the queried node has not been bootstrapped.

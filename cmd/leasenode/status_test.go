@@ -113,6 +113,7 @@ func TestStatusWithoutLeader(t *testing.T) {
 				t.Errorf("%s: no %q in\n%s", c.name, want, got.stdout)
 			}
 		}
+		assert.Equal(t, strings.Contains(got.stdout, "without a quorum"), strings.Contains(got.stdout, "Recover from quorum loss"), c.name)
 		assert.Equal(t, exitUnavailable, got.code, c.name+": code")
 		assert.Empty(t, got.stderr, c.name+": standard error")
 		got = views{"h1:1": c.seen}.run("status", "--endpoints", "h1:1", "-o", "json")
