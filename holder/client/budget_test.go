@@ -528,6 +528,27 @@ func TestUnreachableMembersDelayNoRepair(t *testing.T) {
 	}
 }
 
+func TestUnreachableMemberIsDialedAheadOfWaitingCalls(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		m := startMetered(t)
+		m.kill(m.nodes[1:]...)
+		c := dialWith(t, m.dial, []string{m.nodes[0].addr})
+		holdSettled(t, c, testKey, proxyTiming())
+		m.kill(m.nodes[0])
+		var calls sync.WaitGroup
+		defer calls.Wait()
+		ctx := timeoutContext(t, time.Hour)
+		for range 100 {
+			calls.Go(func() { _, _ = c.Get(ctx, lease.GetRequest{Key: "k"}) })
+		}
+		time.Sleep(20 * time.Second)
+
+		// A pass begins within 4.5 s of the previous one, which takes as long. The rest is for the budget to recover.
+		m.restart(m.nodes[1:]...)
+		assert.Less(t, timeGet(t, c), 30*time.Second)
+	})
+}
+
 func TestUnreachableMemberIsUsedOnceItResponds(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		m := startMetered(t)

@@ -36,18 +36,28 @@ func (c *conns) standingLoop() {
 // establishAll spends only spare tokens after the first, so that addresses that stay unreachable cannot empty the
 // budget.
 func (c *conns) establishAll(missing []slot) {
-	if len(missing) == 0 || !c.budget.Take(c.lifetime, retry.Normal) {
-		return
+	priority := retry.Normal
+	if i := c.findLastResort(missing); i >= 0 {
+		missing[0], missing[i] = missing[i], missing[0]
+		priority = retry.Repair
 	}
-	c.establish(missing[0])
 	ctx, cancel := context.WithTimeout(c.lifetime, maxPassInterval)
 	defer cancel()
-	for _, s := range missing[1:] {
-		if !c.budget.Take(ctx, retry.Spare) {
+	for _, s := range missing {
+		if !c.budget.Take(ctx, priority) {
 			return
 		}
 		c.establish(s)
+		priority = retry.Spare
 	}
+}
+
+// findLastResort returns the index of an unreachable address during an outage, or -1. It may be the only one that works,
+// and no call tries it, so its dial must not wait behind the calls.
+func (c *conns) findLastResort(missing []slot) int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.IndexFunc(missing, func(s slot) bool { return c.leader.inOutage() && c.isUnreachableLocked(s.addr) })
 }
 
 // planPass closes the links that are no longer needed. It returns those to establish, in random order.

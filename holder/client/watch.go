@@ -108,7 +108,7 @@ func (w *watch) run(ctx context.Context, yield func(lease.WatchUpdate, error) bo
 	defer w.conns.longRunning.Add(-1)
 	for {
 		pay, _ := w.conns.pay(ctx, retry.Normal) // it fails only when ctx has ended, and so does the stream
-		addrs := w.conns.addresses()
+		addrs := w.conns.reachable()
 		addr := w.nextAddress()
 		failedRounds := w.failures.count / len(addrs)
 		gotMessage, grpcErr := w.read(ctx, addr, pay, startTimeoutAfter(failedRounds), yield)
