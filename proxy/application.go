@@ -18,11 +18,11 @@ import (
 
 var errExited = errors.New("the application has exited")
 
-// protocol is what health checks and callbacks use.
-type protocol int32
+// appProtocol is what health checks and callbacks use.
+type appProtocol int32
 
 const (
-	unknownProtocol protocol = iota // the application has not responded yet
+	unknownProtocol appProtocol = iota // the application has not responded yet
 	speaksHTTP
 	speaksGRPC
 )
@@ -137,9 +137,9 @@ func (a *application) isGone() bool { return a.present.Err() != nil }
 // awaitExit reports whether the application is gone within d.
 func (a *application) awaitExit(d time.Duration) bool { return !await(a.present, time.After(d)) }
 
-func (a *application) protocol() protocol { return protocol(a.knownProtocol.Load()) }
+func (a *application) protocol() appProtocol { return appProtocol(a.knownProtocol.Load()) }
 
-func (a *application) setProtocol(p protocol) { a.knownProtocol.Store(int32(p)) }
+func (a *application) setProtocol(p appProtocol) { a.knownProtocol.Store(int32(p)) }
 
 // isExposed reports whether the application, which the proxy reaches at a loopback address, is known to listen on
 // other addresses too. Clients could then bypass the proxy.

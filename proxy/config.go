@@ -18,6 +18,7 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/internal/base/connlimit"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/proxy/internal/core"
 	"github.com/leasenode/leasenode/proxy/internal/health"
@@ -106,9 +107,7 @@ type Config struct {
 // DefaultConfig returns the defaults of the flags.
 func DefaultConfig() Config {
 	return Config{
-		// The keys of a lost host should be served again in about 5 s. That is this TTL, plus about 1.5 s in which
-		// other replicas can start a thousand keys.
-		TTL: 3500 * time.Millisecond,
+		TTL: protocol.ProxyTTL,
 		// HAProxy notices a failing readiness check within 6 s. The delay cannot be much longer, because Kubernetes
 		// allows a shutdown 30 s, which must also cover the drain (15 s) and the exit of the application.
 		ShutdownDelay: 7 * time.Second,
@@ -194,7 +193,7 @@ func newSystem() *system {
 func (c *Config) now() time.Duration { return c.system.clock.Monotonic() }
 
 // margin is how long before their expiry the leases are fenced.
-func (c *Config) margin() time.Duration { return c.TTL / 5 }
+func (c *Config) margin() time.Duration { return c.TTL / protocol.ProxyMarginShare }
 
 // confirmsStops reports whether the application is told when a key starts and stops, and confirms both.
 func (c *Config) confirmsStops() bool { return c.Callback != "" || c.leaderOnly }

@@ -11,17 +11,9 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/proxy/internal/keys"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
-)
-
-const (
-	// renewalsPerTTL is how often leases are renewed. Frequent renewals let the keys survive a longer outage of the
-	// cluster, and are cheap, because one request renews all keys.
-	//
-	// With the default TTL of 3.5 s, a key is fenced about 2.8 s after its last renewal. That renewal is at most
-	// 0.35 s old when an outage begins, which leaves 2.4 s: enough for the cluster to replace its leader.
-	renewalsPerTTL = 10
 )
 
 // instance has its own [ondemand.Replica], because a restarted application has forgotten its keys, and must not
@@ -109,7 +101,7 @@ func (p *proxy) newInstance(server *appServer) (*instance, error) {
 
 // Holder returns the timing of the proxy's leases.
 func (c *Config) Holder() holder.Config {
-	return holder.Config{TTL: c.TTL, Margin: c.margin(), RenewInterval: c.TTL / renewalsPerTTL}
+	return holder.Config{TTL: c.TTL, Margin: c.margin(), RenewInterval: c.TTL / protocol.ProxyRenewalsPerTTL}
 }
 
 func (inst *instance) replicaConfig(address string) ondemand.Config[tenant] {

@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/proxy"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/raftnet"
 	"github.com/leasenode/leasenode/raftnet/internal/failover"
 )
@@ -57,10 +57,11 @@ func TestFailoverIgnoresEarlierFaults(t *testing.T) {
 // This checks the relation at [failover.MaxCPUDelay]. The leader has earned the greatest allowance, and fails at
 // various points between two pings.
 func TestFailoverFitsTheDeadlineOfAProxy(t *testing.T) {
-	defaults := proxy.DefaultConfig()
-	timing := defaults.Holder()
-	interval := timing.RenewInterval * 11 / 10 // with the holder's jitter
-	survived := timing.TTL - timing.Margin - interval - timing.TTL/raftnet.SessionLingerShare
+	const (
+		ttl      = protocol.ProxyTTL
+		interval = ttl / protocol.ProxyRenewalsPerTTL * 11 / 10 // with the holder's jitter
+		survived = ttl - ttl/protocol.ProxyMarginShare - interval - ttl/raftnet.SessionLingerShare
+	)
 	const election = 100 * time.Millisecond // for its writes and round trips, which take no time here
 	limit := survived - election - interval // the next renewal can begin a whole interval after the election
 
