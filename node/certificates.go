@@ -57,6 +57,9 @@ func (n *Node) openCertificate(use string, files tlsfiles.Files, ports ...*net.L
 	if err != nil {
 		return nil, fmt.Errorf("%s TLS: %w", use, err)
 	}
+	if err := source.Verify(); err != nil && use == "peer" { // clients may have other CAs, or use another name
+		n.deps.Logger.Error("the other nodes will probably reject this node's certificate", "error", err)
+	}
 
 	n.registerReloadMetric("tls_"+use, source.Stale)
 	n.deps.Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
@@ -82,9 +85,10 @@ func (n *Node) certificateChecks(use string) []tlsfiles.Check {
 	if use == "peer" {
 		return peer.CertificateChecks(n.cfg.ID)
 	}
-	// The CA bundle verifies clients, and need not have signed this certificate.
+	// The CA bundle verifies clients, and need not have signed this certificate. Trusted then never counts.
 	host, _, _ := net.SplitHostPort(n.cfg.APIAddr)
-	return []tlsfiles.Check{tlsfiles.Allows(x509.ExtKeyUsageServerAuth), tlsfiles.Names(host)}
+	const usage = x509.ExtKeyUsageServerAuth
+	return []tlsfiles.Check{tlsfiles.Allows(usage), tlsfiles.Trusted(usage), tlsfiles.Names(host)}
 }
 
 // unauthenticatedPorts returns the ports that do not require TLS and listen on a non-loopback address.

@@ -2,6 +2,7 @@ package tlsfiles
 
 import (
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -18,7 +19,11 @@ type Check func(certificates []*x509.Certificate, authorities *x509.CertPool) er
 // Trusted checks that the CA bundle accepts the certificate for usage.
 func Trusted(usage x509.ExtKeyUsage) Check {
 	return func(certificates []*x509.Certificate, authorities *x509.CertPool) error {
-		return chain{certificates, usage, time.Now()}.verify(authorities)
+		err := chain{certificates, usage, time.Now()}.verify(authorities)
+		if _, unknown := errors.AsType[x509.UnknownAuthorityError](err); unknown {
+			return fmt.Errorf("%w; if an intermediate has signed it, append that to the file", err)
+		}
+		return nameUsage(err, usage)
 	}
 }
 
@@ -27,8 +32,16 @@ func Allows(usage x509.ExtKeyUsage) Check {
 	return func(certificates []*x509.Certificate, _ *x509.CertPool) error {
 		itself := x509.NewCertPool()
 		itself.AddCert(certificates[0])
-		return chain{certificates[:1], usage, certificates[0].NotBefore}.verify(itself)
+		return nameUsage(chain{certificates[:1], usage, certificates[0].NotBefore}.verify(itself), usage)
 	}
+}
+
+// nameUsage adds usage to err if that is what the certificate lacks.
+func nameUsage(err error, usage x509.ExtKeyUsage) error {
+	if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.IncompatibleUsage {
+		return fmt.Errorf("%w: it needs %v", err, usage)
+	}
+	return err
 }
 
 // Names checks that the certificate is valid for host.
@@ -48,6 +61,17 @@ func validNow(certificates []*x509.Certificate, _ *x509.CertPool) error {
 	return nil
 }
 
+// Verify returns the first [Check] that the current certificate fails. [Open] accepts it nevertheless.
+func (s *Source) Verify() error {
+	m := s.reloadIfChanged()
+	for _, check := range s.checks {
+		if err := check(m.chain, m.authorities); err != nil {
+			return fmt.Errorf("%s: %w", s.files.Cert, err)
+		}
+	}
+	return nil
+}
+
 // adoptLocked makes m the current material. If its certificate fails a [Check] that counts, it adopts only the CA
 // bundle, so that the removal of a CA is never delayed, and returns an error.
 func (s *Source) adoptLocked(m material) error {
@@ -58,7 +82,10 @@ func (s *Source) adoptLocked(m material) error {
 		}
 		err := check(m.chain, m.authorities)
 		if err != nil && s.passed[i] {
-			s.current = s.current.withBundleOf(m)
+			if !slices.Equal(s.current.bundle, m.bundle) { // a new pool makes CloseRevoked verify every connection again
+				s.current = s.current.withBundleOf(m)
+				err = fmt.Errorf("%w; the changed CA bundle %s is in effect", err, s.files.CA)
+			}
 			return fmt.Errorf("%s would be rejected: %w", s.files.Cert, err)
 		}
 		passed[i] = err == nil
@@ -69,9 +96,7 @@ func (s *Source) adoptLocked(m material) error {
 
 // withBundleOf returns m with the CA bundle of other.
 func (m material) withBundleOf(other material) material {
-	if !slices.Equal(m.bundle, other.bundle) { // a new pool makes CloseRevoked verify every connection again
-		m.bundle, m.authorities = other.bundle, other.authorities
-		m.expires, m.caExpires = expiry(m.certificate, m.bundle)
-	}
+	m.bundle, m.authorities = other.bundle, other.authorities
+	m.expires, m.caExpires = expiry(m.certificate, m.bundle)
 	return m
 }

@@ -160,7 +160,7 @@ func (s *Source) readLocked() {
 	s.lastReadFailed = err != nil
 }
 
-// Stale reports whether the files are unusable, so that their previous content is still in use.
+// Stale reports whether the files are unusable, so that the previous certificate is still in use.
 func (s *Source) Stale() bool {
 	s.reloadIfChanged()
 	s.mu.Lock()

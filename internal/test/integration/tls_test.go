@@ -202,6 +202,22 @@ func TestCertificatesAreReloaded(t *testing.T) {
 	}
 }
 
+func TestPeerCertificateThatWouldBeRejectedIsReportedAtStartup(t *testing.T) {
+	t.Parallel()
+	a := newAuthority(t)
+	c := secureCluster(t, a, 1)
+	secure := c.configure
+	o := observe(c, nil)
+	observed := c.configure
+	c.configure = func(cfg *node.Config, deps *node.Deps) {
+		secure(cfg, deps)
+		observed(cfg, deps)
+		cfg.PeerTLS.CA = newAuthority(t).files("n1", "127.0.0.1").CA
+	}
+	c.startAll()
+	require.Regexp(t, "will probably reject.*n1.pem.*intermediate", o.logs["n1"].String())
+}
+
 // Both ports get a certificate for another node at another host. The node must keep the previous ones, and say so.
 func TestCertificatesThatWouldBeRejectedAreNotReloaded(t *testing.T) {
 	t.Parallel()
