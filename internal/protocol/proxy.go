@@ -10,6 +10,6 @@ const (
 	// ProxyMarginShare makes a proxy fence its keys a fifth of the TTL before they expire: 2.8 s after a renewal.
 	ProxyMarginShare = 5
 	// ProxyRenewalsPerTTL is high, so that the keys survive a long outage of the cluster. That is cheap, because one request
-	// renews all keys. The last renewal is about 0.5 s old at most when an outage begins, which leaves 2.3 s.
+	// renews all keys. The last renewal is about 0.5 s old at most when an outage begins, which leaves over 2.2 s.
 	ProxyRenewalsPerTTL = 10
 )
