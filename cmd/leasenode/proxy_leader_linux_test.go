@@ -27,7 +27,7 @@ func TestLeaderCommandEndsBeforeItsSuccessorStarts(t *testing.T) {
 	t.Parallel()
 	for name, fault := range map[string]func(leader *proxied, command int){
 		"crash":        func(_ *proxied, command int) { _ = syscall.Kill(command, syscall.SIGKILL) },
-		"hang":         func(p *proxied, _ int) { p.status.Store("health", hang) },
+		"hang":         func(_ *proxied, command int) { _ = syscall.Kill(command, syscall.SIGSTOP) },
 		"shutdown":     func(p *proxied, _ int) { p.terminate(p.t) },
 		"proxy killed": func(p *proxied, _ int) { p.signal(p.t, syscall.SIGKILL) },
 		"proxy paused": func(p *proxied, _ int) { p.signal(p.t, syscall.SIGSTOP) },
