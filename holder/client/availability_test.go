@@ -66,8 +66,9 @@ func withGatedNode(t *testing.T, test func(t *testing.T, c *client.Client, open 
 	})
 }
 
-// The node refuses connections for a minute. The first warning is due after 5 s, so the test looks at 4 s and
-// 7 s.
+// A warning comes with the first failed attempt after 5 s, and then after twice the time of the previous warning. The
+// budget grants a token at least every 1.3 s, and a dial may take every other one. So the warnings come within 5 to
+// 7.6 s, 10 to 17.8 s, 20 to 38.2 s, and 40 to 79 s.
 func TestHolderLogsUnreachableCluster(t *testing.T) {
 	var log logtest.Buffer
 	withGatedNode(t, func(t *testing.T, c *client.Client, open *atomic.Bool) {
@@ -76,18 +77,17 @@ func TestHolderLogsUnreachableCluster(t *testing.T) {
 		go func() {
 			ended <- h.Run(t.Context(), testKey, func(context.Context, *holder.Lease) error { return nil })
 		}()
-		time.Sleep(4 * time.Second)
-		wantLogged(t, &log, 0, outageWarning)
-		time.Sleep(3 * time.Second)
-		wantLogged(t, &log, 1, outageWarning)
-		wantLogged(t, &log, 1, "endpoints="+testAddr)
-		wantLogged(t, &log, 1, " at "+testAddr+": unavailable")
-		wantLogged(t, &log, 1, "connection refused")
+		began := time.Now()
+		for warnings := range 5 {
+			earliestNext := began.Add(5 * time.Second << warnings)
+			time.Sleep(time.Until(earliestNext) - time.Millisecond)
+			for _, words := range []string{outageWarning, "endpoints=" + testAddr, " at " + testAddr + ": unavailable", "connection refused"} {
+				wantLogged(t, &log, warnings, words)
+			}
+		}
 		if failed := h.Stats().Failed; failed < 5 {
 			t.Errorf("Stats().Failed = %d, want at least 5", failed)
 		}
-		time.Sleep(53 * time.Second)
-		wantLogged(t, &log, 4, outageWarning) // after 5, 10, 20 and 40 s
 		open.Store(true)
 		require.NoError(t, <-ended, "run")
 		wantLogged(t, &log, 1, "the cluster is available again\" after=1m")
