@@ -69,7 +69,9 @@ func TestPrefetchLeavesOnlyTheLatestChanges(t *testing.T) {
 		"write":   {func(_ *replica, o owner) { o.write("b") }, 10_000},
 		"merge":   {func(_ *replica, o owner) { o.write(strings.Split(strings.Repeat("b", 40), "")...) }, 100_000},
 		"move":    {func(r *replica, _ owner) { r.start(acme).write("b") }, 10_000},
-		"shrink":  {func(_ *replica, o owner) { o.exec("DROP TABLE large; VACUUM"); o.write("b") }, 10_000},
+		// If DROP is uploaded by itself, that has 4 pages, of which the free list does not compress. Each statement
+		// after it writes at most the 2 pages that remain, and so does the new snapshot.
+		"shrink": {func(_ *replica, o owner) { o.exec("DROP TABLE large; VACUUM"); o.write("b") }, (4 + 3*2) * 4096},
 		"import": {func(r *replica, _ owner) {
 			other := r.start("notes/other").write("other")
 			snapshot, err := NewSnapshot(r.t.Context(), other.Path())
