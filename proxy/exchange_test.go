@@ -110,8 +110,8 @@ func TestInformationalResponseIsDropped(t *testing.T) {
 	})
 }
 
-// A response streams through 20 outages, each a little shorter than the 2.4 s that a lease survives. The time
-// between them varies, so that they begin at different points between two renewals.
+// A response streams through 20 outages, each of the 2.2 s that a proxy survives. The time between them varies, so that
+// they begin at different points between two renewals.
 func TestOutageOfTheClusterIsInvisibleIfItIsShort(t *testing.T) {
 	inEveryMode(t, func(s *service) {
 		a := s.start()

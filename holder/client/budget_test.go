@@ -23,6 +23,7 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
@@ -204,9 +205,10 @@ func inBackground(t *testing.T) (context.Context, *sync.WaitGroup) {
 	return t.Context(), &all
 }
 
-// proxyTiming leaves 2.4 s to get a renewal through.
+// proxyTiming leaves at least 2.2 s to get a renewal through.
 func proxyTiming() holder.Config {
-	return holder.Config{TTL: 3500 * time.Millisecond, RenewInterval: 350 * time.Millisecond, Clock: lease.NewSystemClock()}
+	const ttl = protocol.ProxyTTL
+	return holder.Config{TTL: ttl, RenewInterval: ttl / protocol.ProxyRenewalsPerTTL, Clock: lease.NewSystemClock()}
 }
 
 // holdSettled acquires key with a new holder, waits until the client is settled, and returns the lease's context.
