@@ -18,7 +18,7 @@ import (
 // In these tests the leader fails while a follower is degraded, or shortly afterwards.
 //
 // l is the first leader, and c.awaitFailover(l, limit) fails the test unless another node leads within limit. The
-// limits afterExit, afterSilence and stallFailover are the usual times for replacing a leader that has exited, has
+// limits afterExit, afterSilence and stallFailover are the longest times for replacing a leader that has exited, has
 // stopped responding, or has a hung disk. Followers campaign one at a time, and among equals followers[0] goes first.
 
 // One node suffers a series of ever longer faults, and recovers from each. The failure detector must not get used to
@@ -30,7 +30,7 @@ func TestFailoverIgnoresEarlierFaults(t *testing.T) {
 		limit  time.Duration
 	}{
 		{name: "stall", inject: stallDisk, limit: stallFailover},
-		{name: "pause", inject: holdAllLinks, limit: afterSilence + afterExit},
+		{name: "pause", inject: holdAllLinks, limit: afterSilence},
 	}
 	for _, earlier := range faults {
 		for _, last := range faults {

@@ -21,10 +21,21 @@ import (
 //	c.sever(from, to)       the messages of one direction are silently lost
 //	c.net.reject(from, to)  the ping connections that from dials are refused, but raft's messages still arrive
 
-// The time limits for a failover.
+// The time limits for a failover are worst cases of the detector's schedule. Writes and round trips take no time here.
 const (
-	afterExit    = 50 * time.Millisecond  // if the leader's process has exited
-	afterSilence = 400 * time.Millisecond // if the leader has stopped responding
+	// nextPing is the longest time until a follower pings the leader, and notices its latest commit: leaderPingInterval,
+	// and a tenth more by wakeup.Delay.
+	nextPing = 110 * time.Millisecond
+	// afterSuspicion applies once a quorum suspects the leader. The best candidate may have been leaderless for a while,
+	// and so learns of that quorum after up to leaderlessPingInterval. It then waits for pollGrace, and c.leader looks
+	// every millisecond.
+	afterSuspicion = (50 + 20 + 1) * time.Millisecond
+
+	// afterExit applies if the leader's process has exited. All followers notice that together, after two redialDelays,
+	// and poll every burstPingInterval. With pollGrace, that is 27 ms. Waiting for another candidate would add 100 ms.
+	afterExit = 50 * time.Millisecond
+	// afterSilence applies if the leader has stopped responding, which is tolerated for Tuning.MinSilence.
+	afterSilence = nextPing + 300*time.Millisecond + afterSuspicion
 )
 
 // events returns how often the failure detector of m has counted an event.
@@ -199,7 +210,7 @@ func TestLeaderThatHasSteppedDownIsReplaced(t *testing.T) {
 		request := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3}, Term: l.Term()}
 		err := followers[0].net.AppendEntries(l.id, raft.ServerAddress(l.id), request, &raft.AppendEntriesResponse{})
 		require.NoError(t, err)
-		c.awaitFailover(l, 2*afterExit)
+		c.awaitFailover(l, nextPing+afterSuspicion)
 	})
 }
 

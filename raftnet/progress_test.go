@@ -21,7 +21,8 @@ import (
 // second, the "tick" that advances the cluster clock. c.awaitFailover(l, limit) requires another leader within limit.
 
 // stallFailover is the time allowed to replace a stalled leader. It covers the wait for the leader's next tick, the
-// threshold and the election.
+// threshold and the election. With one nextPing for the leader to notice the stall, and one for its followers, the worst
+// case is 1 s + 1.2 s + 2*nextPing + afterSuspicion, or 2.5 s.
 const stallFailover = 3 * time.Second
 
 // slowEntries delays the requests of the members that carry entries. Heartbeats and pings stay fast.
