@@ -17,31 +17,24 @@ import (
 
 // The key passes from "holder" to a, to b, and back to "holder", who has queued again. Each handoff must take one log
 // entry. The acquire with which "holder" queues must take none, because it shares the entry of a's release.
-//
-// The timer of the lease's end can cause one extra entry at the moment of a release, so the test has three tries.
 func TestRequeuedOwnerSharesNextEntry(t *testing.T) {
-	var afterTwo, afterThree uint64 // the entries that two and three handoffs have taken
-	for range 3 {
-		withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
-			a := l.poll("a", longPoll, noPriorWait)
-			b := l.poll("b", longPoll, noPriorWait)
-			time.Sleep(time.Second)
-			before := l.fsm.AppliedIndex()
-			l.mustDo(t, release("holder", 1))
-			a.granted(t, "a", 2)
-			requeued := l.poll("holder", longPoll, noPriorWait)
-			l.mustDo(t, release("a", 2))
-			b.granted(t, "b", 3)
-			afterTwo = l.fsm.AppliedIndex() - before
-			l.mustDo(t, release("b", 3))
-			requeued.granted(t, "holder", 4)
-			afterThree = l.fsm.AppliedIndex() - before
-		})
-		if afterTwo == 2 && afterThree == 3 {
-			return
+	withHeldKey(t, 3, func(t *testing.T, c *cluster, l *member) {
+		a := l.poll("a", longPoll, noPriorWait)
+		b := l.poll("b", longPoll, noPriorWait)
+		time.Sleep(time.Second)
+		before := l.fsm.AppliedIndex()
+		l.mustDo(t, release("holder", 1))
+		a.granted(t, "a", 2)
+		requeued := l.poll("holder", longPoll, noPriorWait)
+		l.mustDo(t, release("a", 2))
+		b.granted(t, "b", 3)
+		afterTwo := l.fsm.AppliedIndex() - before
+		l.mustDo(t, release("b", 3))
+		requeued.granted(t, "holder", 4)
+		if afterThree := l.fsm.AppliedIndex() - before; afterTwo != 2 || afterThree != 3 {
+			t.Errorf("two handoffs took %d entries, three %d; want 2 and 3", afterTwo, afterThree)
 		}
-	}
-	t.Errorf("two handoffs took %d entries, three %d; want 2 and 3", afterTwo, afterThree)
+	})
 }
 
 // If no other mutation comes along, a lingering acquire gets an entry of its own 10 ms after the waiter's first poll.
