@@ -130,7 +130,8 @@ test-modules: test-binaries ## test the other Go modules; MODULES=examples/recip
 test-clients: test-binaries $(NPM_TARGETS) ## test the TypeScript and Python clients; ARGS="-run TypeScript"
 	@$(GO_TEST) ./clients -count=1 -v -timeout 20m $(ARGS)
 
-# Admission control takes about 8 s to react to a flood, so "make nightly" runs longer ones.
+# Admission control takes about 8 s to react to a flood, so "make nightly" runs longer ones. Below 10 s,
+# the victim's TTL is also twice as long, so that a slow machine passes.
 .PHONY: test-flood
 test-flood: TIME = 5s
 test-flood: test-binaries ## check that leases survive request floods (Linux); FLOOD=watch TIME=1m ARGS="-flood-baseline 3s"

@@ -40,7 +40,6 @@ var (
 
 const (
 	victimHolders, victimLeases = 10, 200
-	victimTTL                   = 3 * time.Second
 	floodPolicy                 = `rules:
   - {identities: [client], permissions: [hold, read], keys: ["victim/*", probe]}
   - {identities: [client], permissions: [admin, metrics], keys: ["*"]}
@@ -49,6 +48,15 @@ const (
 	// rss is the resident memory of a node without mapped files.
 	rss = "rss"
 )
+
+// victimTTL returns the TTL of the victim's leases. With 3 s, a renewal may take 1.4 s, and on two cores the slowest
+// take nearly that. So the short floods of CI, whose result must not depend on the machine's speed, allow twice as long.
+func victimTTL() time.Duration {
+	if *floodTime < 10*time.Second {
+		return 6 * time.Second
+	}
+	return 3 * time.Second
+}
 
 // flood is one scenario: the kind of request that the flooder sends, the nodes' memory budget for calls (--calls-mib),
 // how long the flood lasts, and the TTL of the victim's leases.
@@ -82,16 +90,16 @@ func TestFloodFencesNoOtherIdentity(t *testing.T) {
 	}
 	for _, kind := range []string{"acquire", "wait", "renew", "batch", "list", "history", "watch", "connect"} {
 		t.Run(kind, func(t *testing.T) {
-			testFlood(t, flood{kind: kind, callsMiB: 128, duration: *floodTime, ttl: victimTTL})
+			testFlood(t, flood{kind: kind, callsMiB: 128, duration: *floodTime, ttl: victimTTL()})
 		})
 	}
 	t.Run("quota", func(t *testing.T) {
 		const quotas = "quotas: [{identities: [flooder], requests_per_second: 10, burst: 2000}]"
-		testFlood(t, flood{kind: "history", callsMiB: 128, duration: *floodTime, ttl: victimTTL, quotas: quotas})
+		testFlood(t, flood{kind: "history", callsMiB: 128, duration: *floodTime, ttl: victimTTL(), quotas: quotas})
 	})
 	// The default budget admits far more waiting acquires, which take several seconds to build up.
 	t.Run("backlog", func(t *testing.T) {
-		testFlood(t, flood{kind: "wait", callsMiB: 1024, duration: max(*floodTime, 10*time.Second), ttl: victimTTL})
+		testFlood(t, flood{kind: "wait", callsMiB: 1024, duration: max(*floodTime, 10*time.Second), ttl: victimTTL()})
 	})
 }
 
@@ -278,10 +286,10 @@ func (c sharedCluster) latencyProbe() func(time.Duration) string {
 
 // checkServed checks that a new client of the victim can connect, acquire, read and watch.
 func checkServed(t *testing.T, store *client.Client) {
-	ctx, cancel := context.WithTimeout(t.Context(), 2*victimTTL)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*victimTTL())
 	defer cancel()
 	began := time.Now()
-	_, err := store.Acquire(ctx, lease.AcquireRequest{Key: "victim/new", Owner: "new", TTL: victimTTL, Wait: victimTTL})
+	_, err := store.Acquire(ctx, lease.AcquireRequest{Key: "victim/new", Owner: "new", TTL: victimTTL(), Wait: victimTTL()})
 	_, listErr := store.List(ctx, lease.ListRequest{Prefix: "victim/"})
 	_, historyErr := store.History(ctx, lease.HistoryRequest{Key: "victim/new"})
 	var watchErr error
