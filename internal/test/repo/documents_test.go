@@ -53,8 +53,12 @@ func anchors(text string) map[string]bool {
 	return found
 }
 
-// Relative links must point to existing files and headings.
+// Links within the repository must point to existing files and headings. A registry shows a package's page without
+// the repository, so its links must be absolute, and name the version's tag.
 func TestDocsLinksResolve(t *testing.T) {
+	const files = "https://github.com/leasenode/leasenode/blob/"
+	tagged := files + "v" + newestVersion(t) + "/"
+	inRegistry := map[string]bool{"clients/python/README.md": true, "clients/typescript/README.md": true}
 	texts := documents(t)
 	headings := map[string]map[string]bool{}
 	for path, text := range texts {
@@ -63,12 +67,19 @@ func TestDocsLinksResolve(t *testing.T) {
 	link := regexp.MustCompile(`\]\(([^)\s]+)\)`)
 	for path, text := range texts {
 		for _, found := range link.FindAllStringSubmatch(withoutCode(text), -1) {
-			if strings.Contains(found[1], "://") {
-				continue
-			}
 			to, anchor, _ := strings.Cut(found[1], "#")
-			target := path
-			if to != "" {
+			var target string
+			switch {
+			case to == "":
+				target = path
+			case strings.HasPrefix(to, tagged):
+				target = strings.TrimPrefix(to, tagged)
+			case strings.Contains(to, "://") && !strings.HasPrefix(to, files):
+				continue
+			case inRegistry[path]:
+				t.Errorf("%s links to %s, want a link that begins with %s", path, found[1], tagged)
+				continue
+			default:
 				target = filepath.ToSlash(filepath.Join(filepath.Dir(path), to))
 			}
 			if _, err := os.Stat(filepath.Join(root, target)); err != nil {

@@ -9,18 +9,26 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// versionIn returns the first group of the first match of pattern in a file.
+func versionIn(t *testing.T, path, pattern string) string {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join(root, path))
+	require.NoError(t, err)
+	match := regexp.MustCompile(pattern).FindSubmatch(text)
+	if match == nil {
+		t.Fatalf("%s does not match %s", path, pattern)
+	}
+	return string(match[1])
+}
+
+func newestVersion(t *testing.T) string {
+	t.Helper()
+	return versionIn(t, "CHANGELOG.md", `(?m)^## \[(\d+\.\d+\.\d+)\]`)
+}
+
 // TestVersionsAgree checks that every artifact has the newest version in the changelog.
 func TestVersionsAgree(t *testing.T) {
-	versionIn := func(path, pattern string) string {
-		text, err := os.ReadFile(filepath.Join(root, path))
-		require.NoError(t, err)
-		match := regexp.MustCompile(pattern).FindSubmatch(text)
-		if match == nil {
-			t.Fatalf("%s does not match %s", path, pattern)
-		}
-		return string(match[1])
-	}
-	newest := versionIn("CHANGELOG.md", `(?m)^## \[(\d+\.\d+\.\d+)\]`)
+	newest := newestVersion(t)
 	for _, place := range []struct{ path, pattern string }{
 		{"deploy/kubernetes/chart/Chart.yaml", `(?m)^version: (.*)$`},
 		{"deploy/kubernetes/chart/Chart.yaml", `(?m)^appVersion: (.*)$`},
@@ -30,9 +38,11 @@ func TestVersionsAgree(t *testing.T) {
 		{"clients/typescript/package.json", `"version": "(.*)"`},
 		{"clients/typescript/package-lock.json", `"version": "(.*)"`},
 		{"clients/python/pyproject.toml", `(?m)^version = "(.*)"$`},
+		{"clients/python/README.md", `/blob/v([^/]+)/`},
+		{"clients/typescript/README.md", `/blob/v([^/]+)/`},
 		{"docs/getting-started/install.md", `dist/([^/]+)/`},
 	} {
-		if got := versionIn(place.path, place.pattern); got != newest {
+		if got := versionIn(t, place.path, place.pattern); got != newest {
 			t.Errorf("%s: %s matches version %s, want %s", place.path, place.pattern, got, newest)
 		}
 	}
