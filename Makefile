@@ -197,6 +197,7 @@ release: ## build the last commit's release artifacts into dist/; TARGETS=linux_
 IMAGE ?= leasenode
 ARCH ?= $(shell $(GO) env GOARCH)
 IMAGE_FILES = bin/image/$(ARCH)
+IMAGE_DOCS = $(IMAGE_FILES)/root/usr/share/doc/leasenode
 VERSION = $(shell sed -n 's/^## \[\([0-9].*\)\].*/\1/p' CHANGELOG.md | head -n 1)
 
 .PHONY: image
@@ -216,9 +217,11 @@ demo-image: image-files ## build the demo image for deploy/compose
 .PHONY: image-files
 image-files:
 	@rm -rf $(IMAGE_FILES)
-	@mkdir -p $(IMAGE_FILES)/root/etc/ssl/certs $(IMAGE_FILES)/root/var/lib $(IMAGE_FILES)/data
+	@mkdir -p $(IMAGE_FILES)/root/etc/ssl/certs $(IMAGE_FILES)/root/var/lib $(IMAGE_FILES)/data $(IMAGE_DOCS)
 	CGO_ENABLED=0 GOOS=linux GOARCH=$(ARCH) $(GO) build -ldflags "-s -w $(STAMP)" -o $(IMAGE_FILES)/root/ ./cmd/leasenode
 	cd tools && $(GO) run ./cacerts > ../$(IMAGE_FILES)/root/etc/ssl/certs/ca-certificates.crt
+	cp LICENSE $(IMAGE_DOCS)/
+	$(GO) run -C tools ./notices ../cmd/leasenode > $(IMAGE_DOCS)/THIRD_PARTY_NOTICES
 
 # Prettier and Ruff come from .ci/install, or else from PATH. Their prefix is not added to PATH, because
 # it also has a Node.js and a Python, which would replace the system's.

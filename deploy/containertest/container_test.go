@@ -57,6 +57,17 @@ func (c container) inspect(t *testing.T, field string) string {
 	return docker(t, "inspect", "--format", "{{.State."+field+"}}", c.id)
 }
 
+func TestImageHasLicenseAndNotices(t *testing.T) {
+	needEngine(t)
+	id := docker(t, "create", "leasenode")
+	t.Cleanup(func() { docker(t, "rm", id) })
+	for file, want := range map[string]string{"LICENSE": "Apache License", "THIRD_PARTY_NOTICES": "github.com/hashicorp/raft@"} {
+		if archive := docker(t, "cp", id+":/usr/share/doc/leasenode/"+file, "-"); !strings.Contains(archive, want) {
+			t.Errorf("the image's %s lacks %q", file, want)
+		}
+	}
+}
+
 // TestVolumes checks the error messages for unusable volumes.
 func TestVolumes(t *testing.T) {
 	needEngine(t)

@@ -1,4 +1,4 @@
-# The leasenode image: a static binary, CA certificates and an empty data directory.
+# The leasenode image: a static binary, CA certificates, licenses and an empty data directory.
 #
 #   docker build --file deploy/image/Dockerfile --tag leasenode .   compiles in a container
 #   make image                                                      uses the local Go toolchain
