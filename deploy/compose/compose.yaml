@@ -3,7 +3,6 @@ name: leasenode
 
 x-node: &node
   image: leasenode
-  build: {context: ../.., dockerfile: deploy/image/Dockerfile}
   pull_policy: never
   networks: [cluster]
   read_only: true
@@ -27,7 +26,6 @@ x-endpoints: &endpoints
 
 x-replica: &replica
   image: leasenode-demo
-  build: {context: ../.., dockerfile: deploy/compose/demo/Dockerfile}
   pull_policy: never
   command: [proxy, "--listen=:8080", --service=demo, "--key=/tenants/{key}/", --sqlite=/store, --, /demo]
   volumes: [store:/store] # shared by the replicas; on several hosts, use S3
@@ -45,9 +43,11 @@ x-replica: &replica
     n2: {condition: service_healthy}
     n3: {condition: service_healthy}
 
+# Only n1 and replica-1 build the images, because concurrent builds of one tag can collide.
 services:
   n1:
     <<: *node
+    build: {context: ../.., dockerfile: deploy/image/Dockerfile}
     environment: {<<: *node-environment, LEASENODE_ID: n1, LEASENODE_PEER_ADDR: n1:7101, LEASENODE_API_ADDR: n1:7201}
     volumes: [n1:/var/lib/leasenode]
     # For the host, on a free port: docker compose port n1 7201
@@ -73,7 +73,11 @@ services:
     healthcheck: {disable: true}
     depends_on: [n1, n2, n3]
 
-  replica-1: {<<: *replica, hostname: replica-1, ports: ["127.0.0.1:8081:8080"]}
+  replica-1:
+    <<: *replica
+    build: {context: ../.., dockerfile: deploy/compose/demo/Dockerfile}
+    hostname: replica-1
+    ports: ["127.0.0.1:8081:8080"]
   replica-2: {<<: *replica, hostname: replica-2, ports: ["127.0.0.1:8082:8080"]}
   replica-3: {<<: *replica, hostname: replica-3, ports: ["127.0.0.1:8083:8080"]}
 
