@@ -14,7 +14,8 @@ jobs:
     timeout-minutes: 350
     container:
       image: golang:1.26-bookworm
-      options: --privileged --init --shm-size 4g
+      # The Kubernetes test mounts overlays, whose files cannot be on the container's own overlay.
+      options: --privileged --init --shm-size 4g --volume /tmp
     steps:
       - uses: actions/checkout@v4
         with:
