@@ -187,7 +187,7 @@ STAMP = $(shell if top=$$(git rev-parse --show-prefix 2>&1) && [ -z "$$top" ]; t
 
 .PHONY: build
 build: ## build the binary into bin/
-	@echo "building bin/leasenode; the first time, this takes about two minutes" >&2
+	@echo "building bin/leasenode; the first time, this takes a few minutes" >&2
 	@$(GO) build -ldflags "$(STAMP)" -o bin/ ./cmd/leasenode
 
 .PHONY: release

@@ -75,7 +75,7 @@ func (c *runConfig) buildBinary(ctx context.Context, w io.Writer) (cleanup func(
 		return func() {}, err
 	}
 	cleanup = func() { _ = os.RemoveAll(dir) }
-	fmt.Fprintln(w, "leasenode-chaos: building leasenode; the first time, this takes about two minutes")
+	fmt.Fprintln(w, "leasenode-chaos: building leasenode; the first time, this takes a few minutes")
 	if out, err := exec.CommandContext(ctx, "go", "build", "-o", dir, nodePackage).CombinedOutput(); err != nil {
 		cleanup()
 		return cleanup, fmt.Errorf("build leasenode: %w\n%sif Go is not installed, pass a binary with --leasenode",
