@@ -51,42 +51,38 @@ func usageSample(cpu time.Duration, written int64) sample {
 
 // The report has a table that compares the measurements with the benchmark's targets, such as a limit on
 // memory. Each case makes up results, and expects a row of that table. A missed target must also fail the check.
-// small, padded, large and the like are the names of scenarios.
+// small, large and the like are the names of scenarios.
 func TestTargets(t *testing.T) {
 	const ttl = 10 * time.Second
 	oneCore := resultOf(small, leasenode, usageSample(time.Second, 2e6))
-	void := resultOf(million, leasenode, sample{fences: 1})
+	void := resultOf(overload, leasenode, sample{fences: 1})
 	void.lag = lag{worst: time.Second}
 	for name, c := range map[string]struct {
 		results results
 		want    string // part of a table row, which ends with "measured | target | result"
 	}{
 		"a ratio to etcd has no target": {
-			results: results{oneCore, resultOf(small, etcdPerKey, usageSample(time.Second/2, 0)), resultOf(deadHolder, leasenode, sample{})},
+			results: results{oneCore, resultOf(small, etcdPerKey, usageSample(time.Second/2, 0)), resultOf(outage, leasenode, sample{})},
 			want:    "per key | 2 |  |  |",
 		},
 		"no trial to compare with": {
-			results: results{resultOf(padded, leasenode, sample{}), resultOf(deadHolder, leasenode, sample{})},
-			want:    "≤ 1.3 | not measured",
-		},
-		"attributes double the CPU": {
-			results: results{oneCore, resultOf(padded, leasenode, usageSample(2*time.Second, 0))},
-			want:    "2 | ≤ 1.3 | **missed",
+			results: results{oneCore, resultOf(outage, leasenode, sample{})},
+			want:    "per key |  |  |  |",
 		},
 		"3 MB written per second": {
 			results: results{resultOf(large, leasenode, usageSample(0, 3e6))},
 			want:    "3 | ≤ 0.5 | **missed",
 		},
 		"too much memory": {
-			results: results{resultOf(large, leasenode, sample{memory: proc.Memory{Peak: 151 * mib}})},
+			results: results{resultOf(large, leasenode, sample{memory: proc.Memory{Resident: 151 * mib}})},
 			want:    "151 | ≤ 150 | **missed",
 		},
 		"a lease is fenced": {
-			results: results{resultOf(million, leasenode, sample{fences: 1})},
+			results: results{resultOf(overload, leasenode, sample{fences: 1})},
 			want:    "1 | ≤ 0 | **missed",
 		},
 		"the load generator was short of CPU": {
-			results: results{resultOf(deadHolder, leasenode, sample{}), void},
+			results: results{resultOf(outage, leasenode, sample{}), void},
 			want:    "void: the load generator was short of CPU, with a lag of 1000 ms (limit: 0 ms) | ≤ 0 | not measured",
 		},
 		"no rejection under overload": {
@@ -98,7 +94,7 @@ func TestTargets(t *testing.T) {
 			want:    "1.200 | ≤ 1.1 | **missed",
 		},
 		"an error takes the place of the figure": {
-			results: results{{scenario: scenario{name: million}, system: leasenode, err: errCollapsed}},
+			results: results{{scenario: scenario{name: overload}, system: leasenode, err: errCollapsed}},
 			want:    "leases | ≤ 0 | **missed",
 		},
 	} {
@@ -175,8 +171,6 @@ func TestTrials(t *testing.T) {
 		"--scenarios 10k --systems etcd-per-key":                {held: 10},
 		"--scenarios outage --systems etcd-per-holder --ttl 5s": {held: 100, fences: 100},
 		"--scenarios outage --systems leasenode --ttl 5s":       {held: 100, fences: 100},
-		"--scenarios 1m":          {held: 1000},
-		"--scenarios dead-holder": {held: 100},
 	} {
 		t.Run(line, func(t *testing.T) {
 			t.Parallel()

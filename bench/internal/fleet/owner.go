@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"strings"
 	"sync"
 	"time"
 
@@ -20,8 +19,7 @@ import (
 // load, and it requeues each key that it loses, so that the fleet acquires that key again.
 
 // newOwner returns an owner with its own client of the trial's system.
-func (t *trial) newOwner(f *fleet, name string) (owner, error) {
-	padding := strings.Repeat("x", t.scenario.attributeBytes)
+func (t *trial) newOwner(name string) (owner, error) {
 	if t.system != leasenode {
 		c, err := t.cluster.Target().Etcd()
 		if err != nil {
@@ -29,19 +27,15 @@ func (t *trial) newOwner(f *fleet, name string) (owner, error) {
 		}
 		return &etcdOwner{
 			client:    c,
-			fleet:     f,
+			fleet:     &t.fleet,
 			writers:   t.writers,
 			ttl:       t.ttl,
-			value:     name + padding,
+			value:     name,
 			perHolder: t.system == etcdPerHolder,
 		}, nil
 	}
 
-	config := holder.Config{Owner: name, TTL: t.ttl}
-	if padding != "" {
-		config.Attributes = map[string]string{"padding": padding}
-	}
-	o, err := newLeasenodeOwner(t.cluster.Target(), f, config)
+	o, err := newLeasenodeOwner(t.cluster.Target(), &t.fleet, holder.Config{Owner: name, TTL: t.ttl})
 	if err != nil {
 		return nil, err
 	}

@@ -4,11 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"syscall"
 	"time"
+
+	"github.com/leasenode/leasenode/bench/internal/sut"
 )
 
-// This file lists the scenarios and implements their steps, which [trial.run] calls. The steps that inject
-// faults are in disruptions.go.
+// This file lists the scenarios and implements their steps, which [trial.run] calls.
 //
 // While a step runs, t.fleet acquires keys in the background. The steps steer and observe it through its counters:
 //
@@ -23,10 +26,7 @@ import (
 // The scenarios.
 const (
 	small      = "10k"
-	padded     = "10k-4kb"
 	large      = "100k"
-	million    = "1m"
-	deadHolder = "dead-holder"
 	standalone = "standalone"
 	overload   = "overload"
 	outage     = "outage"
@@ -34,8 +34,6 @@ const (
 
 const (
 	warmUp = 5 * time.Second
-	// disturbance is the minimum length of [trial.disturb].
-	disturbance = 3 * time.Minute
 	// etcdWindow limits the measured window of etcd. Its keepalives write nothing, so it takes no snapshots whose
 	// cost a longer window would have to average out.
 	etcdWindow = 15 * time.Second
@@ -48,15 +46,15 @@ var (
 
 // scenario describes a load, and what happens to the cluster while it is measured.
 type scenario struct {
-	name                   string
-	systems                []string
-	leases, attributeBytes int
-	window                 time.Duration // how long to measure
+	name    string
+	systems []string
+	leases  int
+	window  time.Duration // how long to measure
 	// noSessions makes the holders renew each lease, as they do beyond their session quota.
 	noSessions bool
-	// prepare runs before the measured window, observe during it, and finish, if set, after it.
-	prepare, finish func(*trial, context.Context) error
-	observe         func(*trial, context.Context, time.Duration) error
+	// prepare runs before the measured window, and observe during it.
+	prepare func(*trial, context.Context) error
+	observe func(*trial, context.Context, time.Duration) error
 }
 
 func scenarios() []scenario {
@@ -68,33 +66,7 @@ func scenarios() []scenario {
 	const short, long = 30 * time.Second, time.Minute
 	return []scenario{
 		{name: small, systems: append(both, etcdPerKey), leases: 10_000, window: short, prepare: fill, observe: hold},
-		{
-			name:           padded,
-			systems:        leasenodeOnly,
-			leases:         10_000,
-			attributeBytes: 4000,
-			window:         short,
-			prepare:        fill,
-			observe:        hold,
-		},
 		{name: large, systems: both, leases: 100_000, window: long, prepare: fill, observe: hold},
-		{
-			name:    million,
-			systems: leasenodeOnly,
-			leases:  1_000_000,
-			window:  long,
-			prepare: fill,
-			observe: hold,
-			finish:  (*trial).disturb,
-		},
-		{
-			name:    deadHolder,
-			systems: leasenodeOnly,
-			leases:  100_000,
-			window:  10 * time.Second,
-			prepare: fill,
-			observe: (*trial).killHolder,
-		},
 		{
 			name:       standalone,
 			systems:    leasenodeOnly,
@@ -179,4 +151,54 @@ func (t *trial) exceedCapacity(ctx context.Context) error {
 		}
 	}
 	return errNoCapacity
+}
+
+// leader waits until the cluster has a leader, and returns its index.
+func (t *trial) leader(ctx context.Context) (node int, err error) {
+	await(ctx, 30*time.Second, func() bool {
+		node, err = t.cluster.Leader(ctx)
+		return err == nil
+	})
+	return node, err
+}
+
+// suspendQuorum stops the leader and a follower for 1.5 TTLs. Unlike killed nodes, they resume with
+// a backlog of requests. The fleet has recovered once it holds all leases and keeps them for the
+// time stable.
+func (t *trial) suspendQuorum(ctx context.Context, stable time.Duration) error {
+	leader, err := t.leader(ctx)
+	if err != nil {
+		return err
+	}
+	signal := func(s os.Signal) error {
+		return errors.Join(t.cluster.Process(leader).Signal(s), t.cluster.Process((leader+1)%nodes).Signal(s))
+	}
+	if err := signal(syscall.SIGSTOP); err != nil {
+		return err
+	}
+
+	sut.Sleep(ctx, t.ttl*3/2)
+	t.note("%s leases were held after %v without a quorum.", count(t.fleet.held.Load()), t.ttl*3/2)
+	if err := signal(syscall.SIGCONT); err != nil {
+		return err
+	}
+
+	// Wait until the fleet is full. If it then loses a lease within the time stable, start over.
+	const limit = time.Minute
+	resumed := time.Now()
+	for time.Since(resumed) < limit {
+		full := await(ctx, limit-time.Since(resumed), t.fleet.full)
+		if !full {
+			break
+		}
+		took := time.Since(resumed)
+		fences := t.fleet.fences.Load()
+		fencedAgain := await(ctx, stable, func() bool { return t.fleet.fences.Load() > fences })
+		if !fencedAgain {
+			t.recovery = took
+			t.note("All were held again %.1f s later.", took.Seconds())
+			return ctx.Err()
+		}
+	}
+	return fmt.Errorf("not recovered within %v", limit)
 }

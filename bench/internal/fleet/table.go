@@ -27,9 +27,7 @@ has to stop using it because it could not renew in time. With etcd, that is when
 
 Each trial runs one of these scenarios on a new cluster:
 
-- **10k**, **100k** and **1m** hold that many leases. In **10k-4kb**, each lease also has 4 kB of attributes.
-  At the end of 1m, the nodes take a snapshot, a client lists all leases, and the leader is killed and restarted.
-- In **dead-holder**, an additional holder stops, and its leases have to expire.
+- **10k** and **100k** hold that many leases.
 - In **standalone** and **overload**, the holders are denied sessions, so they renew each lease separately.
   In overload, they request twice as many leases as the cluster can sustain.
 - In **outage**, the leader and a follower are suspended, so the cluster has no quorum.

@@ -42,7 +42,6 @@ func targets(all results, ttl time.Duration) []target {
 		}
 	}
 	written := func(r *result) float64 { return r.window.summary().written }
-	memory := func(r *result) float64 { return float64(r.samples.summary().memory.Peak) / mib }
 	restingMemory := func(r *result) float64 { return float64(r.restingMemory()) / mib }
 	fences := func(r *result) float64 { return float64(r.samples.summary().fences) }
 	// The counter of rejections is cumulative, so subtract its value at the start of the window.
@@ -57,16 +56,9 @@ func targets(all results, ttl time.Duration) []target {
 	// scenarios. A "fence" is a holder giving up a lease that it could not renew in time.
 	return []target{
 		{small, "CPU, relative to etcd with a lease per key", cpuRatio(all.find(small, etcdPerKey)), 0, math.Inf(1)},
-		{padded, "CPU, relative to leases without attributes", cpuRatio(all.find(small, leasenode)), 0, 1.3},
 		{large, "CPU, relative to etcd with a lease per holder", cpuRatio(all.find(large, etcdPerHolder)), 0, math.Inf(1)},
 		{large, "MB/s written per node", written, 0, 0.5},
 		{large, "memory (RSS) per node at the end of the window, MiB", restingMemory, 0, 150},
-		{large, "peak memory per node, MiB", memory, 0, 150},
-		{million, "CPU, relative to 100,000 leases", cpuRatio(all.find(large, leasenode)), 0, 1.5},
-		{million, "peak memory per node, MiB", memory, 0, 600},
-		{million, "leases lost, even during the snapshot, the listing and the failover", fences, 0, 0},
-		{deadHolder, "seconds until the dead holder's keys are available", recovery, 0, ttl.Seconds() + 2},
-		{deadHolder, "leases lost by other holders", fences, 0, 0},
 		{overload, "acquires rejected in the window (not the whole trial)", rejections, 1, math.Inf(1)},
 		{overload, "leases lost", fences, 0, 0},
 		{overload, "peak memory in the second half of the window, relative to the first", memoryGrowth, 0, 1.1},

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/sut"
-	"github.com/leasenode/leasenode/holder/client"
 )
 
 // result is the outcome of a trial.
@@ -25,8 +24,7 @@ type result struct {
 	fillTime time.Duration
 	// samples cover the whole trial; window is the measured part of them.
 	samples, window series
-	// recovery is the time from the end of an outage until all leases were held, or from the death of a
-	// holder until its keys were available.
+	// recovery is the time from the end of an outage until all leases were held.
 	recovery time.Duration
 	lag      lag
 }
@@ -37,9 +35,8 @@ type trial struct {
 	*Suite
 	result
 	cluster *sut.Cluster
-	admin   *client.Client // for the scenario's own requests; nil with etcd
-	fleet   fleet          // the holders, which generate the load
-	monitor *monitor       // samples the resource usage and the fleet's counters
+	fleet   fleet    // the holders, which generate the load
+	monitor *monitor // samples the resource usage and the fleet's counters
 	// writers limits the concurrent writes to etcd.
 	writers chan struct{}
 }
@@ -76,17 +73,9 @@ func (t *trial) run(ctx context.Context) error {
 	defer func() { _ = t.cluster.Close() }()
 
 	t.version = versionOf(t.cluster)
-	if t.system == leasenode {
-		t.admin, err = t.cluster.Target().Leasenode()
-		if err != nil {
-			return err
-		}
-		defer func() { _ = t.admin.Close() }()
-	}
-
 	t.fleet.prefix = "tenant/"
 	for i := range t.holders {
-		o, err := t.newOwner(&t.fleet, fmt.Sprint("o", i))
+		o, err := t.newOwner(fmt.Sprint("o", i))
 		if err != nil {
 			return err
 		}
@@ -106,10 +95,6 @@ func (t *trial) run(ctx context.Context) error {
 	var meter lagMeter
 	wg.Go(func() { meter.measureLoop(ctx) })
 	err = t.measure(ctx)
-	if err == nil && t.scenario.finish != nil {
-		err = t.scenario.finish(t, ctx)
-		t.samples = t.monitor.sample()
-	}
 	t.lag = meter.take(libraryTiming(t.ttl))
 	return errors.Join(err, t.cluster.Exited())
 }
