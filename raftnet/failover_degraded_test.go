@@ -132,14 +132,19 @@ func injectEverLonger(c *cluster, victim *member, inject memberFault) {
 	}
 }
 
-// Both followers need 500 ms for each write. They must still win an election, with an allowance for twelve writes.
+// Both followers need 500 ms for each write. They must still win an election. At worst, that adds fourteen writes:
+//
+//	4  the leader's extra time, which is four times a follower's test write
+//	2  a write in progress, at the candidate and at the voter
+//	4  the term and the vote, at each of them
+//	4  the two entries that open the term, at each of them
 func TestHungLeaderIsReplacedByFollowersWithSlowDisks(t *testing.T) {
 	withIdleCluster(t, 3, func(_ *testing.T, c *cluster, l *member, followers []*member) {
 		const write = 500 * time.Millisecond
 		slowDisks(write, followers...)
 		resume := l.log.hang()
 		defer resume()
-		c.awaitFailover(l, stallFailover+12*write)
+		c.awaitFailover(l, stallFailover+14*write)
 	})
 }
 
