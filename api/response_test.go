@@ -174,7 +174,9 @@ func TestUnreadBatchesUseBoundedMemory(t *testing.T) {
 	own := &leasepb.BatchRenewRequest{Renewals: manyRenewals(100)}
 	peakUnread := 0.0
 	slowest := time.Duration(0)
-	for end := time.Now().Add(4 * time.Second); time.Now().Before(end); {
+	// The responses build up more slowly on a slow machine, so the load lasts until they have.
+	start := time.Now()
+	for time.Since(start) < 4*time.Second || (peakUnread < budget/4 && time.Since(start) < time.Minute) {
 		began := time.Now()
 		if result, err := n.leases.BatchRenew(testContext(t), own); err != nil || len(result.GetResults()) != 100 {
 			t.Fatalf("BatchRenew = %d results, %v, want 100", len(result.GetResults()), err)
@@ -188,7 +190,7 @@ func TestUnreadBatchesUseBoundedMemory(t *testing.T) {
 	}
 
 	var heapGrowth int // includes the clients, which run in this process
-	polltest.Eventually(t, 20*time.Second, "the heap is within its limit", func() bool {
+	polltest.Eventually(t, time.Minute, "the heap is within its limit", func() bool {
 		heapGrowth = heap() - before
 		return heapGrowth < 4*budget
 	})
