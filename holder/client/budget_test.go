@@ -35,6 +35,8 @@ import (
 const (
 	// burst is how many tokens ordinary calls can spend quickly, and reserve how many more renewals can.
 	burst, reserve = 16, 6
+	// maxPause is the longest time between two tokens, with jitter.
+	maxPause = 1300 * time.Millisecond
 	// settled is how long a client may take to connect to all nodes.
 	settled = 5 * time.Second
 )

@@ -118,8 +118,8 @@ func TestFullBatchIsRarelyRepeated(t *testing.T) {
 		},
 		"unavailable": {
 			fault:       func(nodes []*backend) { rejectWith(lease.ErrUnavailable, nodes...) },
-			maxAttempts: 26,
-			maxDuration: 4 * time.Second, // the call's timeout
+			maxAttempts: 1 + burst + reserve + 4, // the first, a full budget, and its refill in 4 s
+			maxDuration: 4 * time.Second,         // the call's timeout
 			wantErr:     true,
 		},
 	} {

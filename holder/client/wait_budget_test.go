@@ -73,11 +73,13 @@ func freezeLeader(nodes []*backend) {
 // The first node fails in one of three ways. All 100 waits must move to the second, although there are only 16 tokens.
 func TestWaitsFailOverWithAnEmptyBudget(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
+		// The first polls are overdue after 1.25 s. A health check and a dial may get their tokens before a poll does.
+		const limit = 1250*time.Millisecond + 3*maxPause
 		nodes, c := startInBubble(t, 2, liveStore(t))
 		freezeLeader(nodes)
-		assert.Less(t, waitForFreeKeys(t, c), 3*time.Second, "frozen")
-		assert.Less(t, waitForFreeKeys(t, dialPastUnreachable(t, liveStore(t))), 3*time.Second, "unreachable")
-		assert.Less(t, waitForFreeKeys(t, dialPastSilent(t, liveStore(t))), 6*time.Second, "silent, but still named as the leader")
+		assert.Less(t, waitForFreeKeys(t, c), limit, "frozen")
+		assert.Less(t, waitForFreeKeys(t, dialPastUnreachable(t, liveStore(t))), limit, "unreachable")
+		assert.Less(t, waitForFreeKeys(t, dialPastSilent(t, liveStore(t))), limit, "silent, but still named as the leader")
 	})
 }
 

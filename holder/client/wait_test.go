@@ -317,8 +317,8 @@ func TestWaitMeasuresRemainingOnClientClock(t *testing.T) {
 	}
 }
 
-// The node fails every poll of 300 waits. With that many waits, the backoff grows to 1.5 s, and jitter shortens it to
-// no less than 0.75 s. So each wait sends at most three polls in 2 s. All must succeed soon after the node recovers.
+// The node fails every poll of 300 waits, which share one budget. When it recovers, all must succeed soon after the
+// next token. A dial may take one first.
 func TestWaitBackoffGrowsWithTheNumberOfWaits(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const waits = 300
@@ -338,10 +338,10 @@ func TestWaitBackoffGrowsWithTheNumberOfWaits(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		before := node.count()
 		time.Sleep(2 * time.Second)
-		assert.LessOrEqual(t, node.count()-before, 3*waits, "polls in 2s")
+		assert.LessOrEqual(t, node.count()-before, burst+reserve+2, "polls in 2s")
 		node.set(func() { node.fault = nil })
 		healed := time.Now()
 		wg.Wait()
-		assert.Less(t, time.Since(healed), 2*time.Second, "time to recover")
+		assert.Less(t, time.Since(healed), 3*maxPause, "time to recover")
 	})
 }
