@@ -3,6 +3,8 @@ package client_test
 import (
 	"context"
 	"net"
+	"os"
+	"path/filepath"
 	"slices"
 	"sync"
 	"testing"
@@ -11,6 +13,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/base/certs"
+	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -43,4 +48,31 @@ func TestWithDialerReceivesUnresolvedAddresses(t *testing.T) {
 	if leader.count() == 0 {
 		t.Error("the client did not follow the leader hint")
 	}
+}
+
+func TestRenewedCertificateWithoutChainToTheCAIsRejected(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		issue := func() client.TLSFiles {
+			dir := t.TempDir()
+			require.NoError(t, certs.CreateCA(dir, time.Now()))
+			require.NoError(t, certs.Issue(dir, certs.Request{Name: "client"}, time.Now()))
+			cert, key := certs.Paths(dir, "client")
+			return client.TLSFiles{Cert: cert, Key: key, CA: filepath.Join(dir, certs.CAFile)}
+		}
+		hangUp := func(context.Context, string) (net.Conn, error) {
+			conn, node := net.Pipe()
+			return conn, node.Close()
+		}
+		var log logtest.Buffer
+		files, renewed := issue(), issue()
+		c := dialWith(t, hangUp, []string{testAddr}, client.WithTLS(files), client.WithLogger(logTo(&log)))
+
+		require.NoError(t, os.Rename(renewed.Cert, files.Cert))
+		require.NoError(t, os.Rename(renewed.Key, files.Key))
+		// The real clock may not have advanced since the first file was written.
+		require.NoError(t, os.Chtimes(files.Cert, time.Now(), time.Now()))
+		_, err := c.Get(timeoutContext(t, long), lease.GetRequest{Key: "k"}) // handshakes read the files
+		wantCode(t, "get", err, lease.CodeUnavailable)
+		wantLogged(t, &log, 1, "would be rejected: x509: certificate signed by unknown authority")
+	})
 }

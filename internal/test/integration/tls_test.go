@@ -218,31 +218,48 @@ func TestPeerCertificateThatWouldBeRejectedIsReportedAtStartup(t *testing.T) {
 	require.Regexp(t, "will probably reject.*n1.pem.*intermediate", o.logs["n1"].String())
 }
 
-// Both ports get a certificate for another node at another host. The node must keep the previous ones, and say so.
+// Both ports get an unusable certificate. The node must keep the previous ones, and say so.
 func TestCertificatesThatWouldBeRejectedAreNotReloaded(t *testing.T) {
 	t.Parallel()
-	a := newAuthority(t)
-	c := secureCluster(t, a, 1)
-	secure := c.configure
-	o := observe(c, nil)
-	observed := c.configure
-	c.configure = func(cfg *node.Config, deps *node.Deps) {
-		secure(cfg, deps)
-		observed(cfg, deps)
-	}
-	c.startAll()
-	cert, key := certs.Paths(a.dir, "n1")
-	other := a.files("n9", "192.0.2.1")
-	write(t, key, read(t, other.Key))
-	write(t, cert, read(t, other.Cert))
-	for config, cause := range map[string]string{"tls_peer": "certificate is for", "tls_client": "not 127.0.0.1"} {
-		c.eventually("the node rejects "+config, func(context.Context) bool {
-			failed := o.count(t, "n1", "leasenode_config_reload_failed", config) == 1
-			return failed && strings.Contains(o.logs["n1"].String(), cause)
+	for name, test := range map[string]struct {
+		issue  func(authority) tlsfiles.Files
+		causes map[string]string // by configuration
+	}{
+		"another node at another host": {
+			func(a authority) tlsfiles.Files { return a.files("n9", "192.0.2.1") },
+			map[string]string{"tls_peer": "certificate is for", "tls_client": "not 127.0.0.1"},
+		},
+		"no chain to the CA": {
+			func(a authority) tlsfiles.Files { return newAuthority(a.t).files("n1", "127.0.0.1") },
+			map[string]string{"tls_peer": "unknown authority", "tls_client": "unknown authority"},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			a := newAuthority(t)
+			c := secureCluster(t, a, 1)
+			secure := c.configure
+			o := observe(c, nil)
+			observed := c.configure
+			c.configure = func(cfg *node.Config, deps *node.Deps) {
+				secure(cfg, deps)
+				observed(cfg, deps)
+			}
+			c.startAll()
+			cert, key := certs.Paths(a.dir, "n1")
+			other := test.issue(a)
+			write(t, key, read(t, other.Key))
+			write(t, cert, read(t, other.Cert))
+			for config, cause := range test.causes {
+				c.eventually("the node rejects "+config, func(context.Context) bool {
+					failed := o.count(t, "n1", "leasenode_config_reload_failed", config) == 1
+					return failed && strings.Contains(o.logs["n1"].String(), cause)
+				})
+			}
+			_, err := c.dial().Get(c.within(time.Minute), lease.GetRequest{Key: "k"})
+			require.NoError(t, err)
 		})
 	}
-	_, err := c.dial().Get(c.within(time.Minute), lease.GetRequest{Key: "k"})
-	require.NoError(t, err)
 }
 
 func read(t testing.TB, path string) []byte {
