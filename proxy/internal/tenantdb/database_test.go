@@ -83,7 +83,9 @@ func TestWritesShareAnUploadAndReadsMakeNoRequest(t *testing.T) {
 }
 
 func TestSlowUploadFailsItsResponseAndStillSucceeds(t *testing.T) {
-	r := newService(t).replica(func(c *Config) { c.Timeout = 10 * time.Millisecond })
+	s := newService(t)
+	s.replica().start(acme).write("").stop() // the timeout would also limit the wait for the lock of a new database
+	r := s.replica(func(c *Config) { c.Timeout = 10 * time.Millisecond })
 	o := r.start(acme)
 	release := r.objects.hold(t) // blocks uploads
 	o.commit("a")
