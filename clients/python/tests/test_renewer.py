@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import unittest
 from unittest import mock
 
 from leasenode import Record
@@ -19,6 +18,7 @@ from leasenode._retry import Endpoints, Hedges
 from leasenode._run import Run
 from leasenode._session_renewer import SessionRenewer
 from leasenode._timing import Timing
+from support import VirtualTime
 
 RUNTIME = mock.Mock(forked=False, closed=False)
 
@@ -41,7 +41,7 @@ def grant(key="key", timing=Timing(ttl=600, margin=120)):
     return Grant(RUNTIME, response(key), timing, 0)
 
 
-class RenewerTest(unittest.TestCase):
+class RenewerTest(VirtualTime):
     def test_slow_responses_do_not_multiply_renewals(self):
         """Each response takes 1.5 intervals. There must be fewer than 3 renewals per interval."""
         timing = Timing(ttl=0.15, margin=0.03)
@@ -75,7 +75,7 @@ class RenewerTest(unittest.TestCase):
 
         transport.send = mock.Mock(side_effect=send)
         with mock.patch("leasenode._call.now", lambda: clock[0]):
-            asyncio.run(Call(transport, Request("renew-session", lingers=True), 60).run())
+            self.run_loop(Call(transport, Request("renew-session", lingers=True), 60).run())
         self.assertEqual(transport.send.call_count, 1)
         self.assertEqual(transport.hedges.delay, Hedges().delay)  # still the initial delay
 
