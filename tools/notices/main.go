@@ -5,6 +5,7 @@
 package main
 
 import (
+	_ "embed"
 	"fmt"
 	"os"
 	"os/exec"
@@ -15,6 +16,11 @@ import (
 
 	"github.com/google/licensecheck"
 )
+
+// goLicense is that of the standard library. Several distributions remove it from GOROOT.
+//
+//go:embed go-license.txt
+var goLicense string
 
 func main() {
 	if len(os.Args) < 2 {
@@ -41,26 +47,26 @@ func run(commandDirs []string) error {
 	var out strings.Builder
 	out.WriteString("leasenode includes the following third-party software.\n\n")
 	rule := strings.Repeat("=", 80)
+	add := func(name, license string) {
+		fmt.Fprintf(&out, "%s\n%s\nSource: https://pkg.go.dev/%[2]s\n%[1]s\n\n%[3]s", rule, name, license)
+	}
 	for _, module := range slices.Compact(modules) {
 		name, dir, _ := strings.Cut(strings.TrimSpace(module), "\t")
 		text, err := licenseText(dir)
 		if err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
-		fmt.Fprintln(&out, rule)
-		fmt.Fprintln(&out, name)
-		fmt.Fprintf(&out, "Source: https://pkg.go.dev/%s\n", name)
-		fmt.Fprintf(&out, "%s\n\n%s", rule, text)
+		add(name, string(text))
 	}
+	add("std", goLicense)
 	_, err := fmt.Print(out.String())
 	return err
 }
 
 // linkedModules returns one line per linked package: its module's name, a tab and its directory.
 func linkedModules(commandDir string) ([]string, error) {
-	// The standard library counts as a module named std. Packages of leasenode itself print nothing.
-	const format = "{{if .Standard}}std\t{{.Root}}" +
-		"{{else if not .Module.Main}}{{with .Module}}{{.Path}}@{{.Version}}\t{{.Dir}}{{end}}{{end}}"
+	// Packages of the standard library and of leasenode itself print nothing.
+	const format = "{{with .Module}}{{if not .Main}}{{.Path}}@{{.Version}}\t{{.Dir}}{{end}}{{end}}"
 	var modules []string
 	for _, goos := range []string{"linux", "darwin"} {
 		cmd := exec.Command("go", "list", "-C", commandDir, "-deps", "-f", format)
