@@ -319,7 +319,7 @@ func TestWaitMeasuresRemainingOnClientClock(t *testing.T) {
 
 // The node fails every poll of 300 waits, which share one budget. When it recovers, all must succeed soon after the
 // next token. A dial may take one first.
-func TestWaitBackoffGrowsWithTheNumberOfWaits(t *testing.T) {
+func TestFailingWaitsShareOneBudget(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const waits = 300
 		nodes, c := startInBubble(t, 1, liveStore(t))
