@@ -89,9 +89,7 @@ func targetTable(all results, ttl time.Duration) (text string, evaluated report.
 			verdict = report.Unmeasured
 		} else if r.err != nil {
 			measured = r.err.Error()
-		} else if v := t.figure(r); math.IsNaN(v) {
-			verdict = report.Unmeasured
-		} else {
+		} else if v := t.figure(r); !math.IsNaN(v) {
 			measured = strings.TrimSuffix(fmt.Sprintf("%.3f", v), ".000")
 			verdict = report.MetIf(t.min <= v && v <= t.max)
 		}
