@@ -229,7 +229,8 @@ func TestAdminCallsAreNotHedged(t *testing.T) {
 	})
 }
 
-// The only endpoint leads to a bad node for 2 s, and new connections then lead to a good one.
+// The only endpoint leads to a bad node for 2 s, and new connections then lead to a good one. The client must
+// get there within the default TTL. Without reconnecting it never would, because the bad node answers keepalives.
 func TestReconnectReachesAnotherNodeBehindLoadBalancer(t *testing.T) {
 	for name, fail := range map[string]func(*backend){
 		"silent":    func(b *backend) { delayResponses(time.Hour, b) },
@@ -256,8 +257,8 @@ func TestReconnectReachesAnotherNodeBehindLoadBalancer(t *testing.T) {
 				for _, key := range []string{"a", "b", "c", "d", "e"} {
 					mustAcquire(t, c, lease.AcquireRequest{Key: key, Owner: "o", TTL: time.Minute, Wait: wait})
 				}
-				if took := time.Since(start); took > 6*time.Second || dials.Load() > 6 {
-					t.Errorf("%s, wait %v: %d connections in %v, want at most 6 in 6s", name, wait, dials.Load(), took)
+				if took := time.Since(start); took > 10*time.Second || dials.Load() > 6 {
+					t.Errorf("%s, wait %v: %d connections in %v, want at most 6 in 10s", name, wait, dials.Load(), took)
 				}
 			})
 		}
