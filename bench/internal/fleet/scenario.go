@@ -153,20 +153,11 @@ func (t *trial) exceedCapacity(ctx context.Context) error {
 	return errNoCapacity
 }
 
-// leader waits until the cluster has a leader, and returns its index.
-func (t *trial) leader(ctx context.Context) (node int, err error) {
-	await(ctx, 30*time.Second, func() bool {
-		node, err = t.cluster.Leader(ctx)
-		return err == nil
-	})
-	return node, err
-}
-
 // suspendQuorum stops the leader and a follower for 1.5 TTLs. Unlike killed nodes, they resume with
 // a backlog of requests. The fleet has recovered once it holds all leases and keeps them for the
 // time stable.
 func (t *trial) suspendQuorum(ctx context.Context, stable time.Duration) error {
-	leader, err := t.leader(ctx)
+	leader, err := t.cluster.AwaitLeader(ctx)
 	if err != nil {
 		return err
 	}
