@@ -67,15 +67,16 @@ class RenewerTest(VirtualTime):
             endpoints=Endpoints(["a", "b"], print), hedges=Hedges(), connections=Connections()
         )
         transport.lingering_hedges = Hedges()
-        clock = [0]
 
         async def send(*_, fresh):
-            clock[0] = 0.3
             return await asyncio.sleep(0.3, response())
 
         transport.send = mock.Mock(side_effect=send)
-        with mock.patch("leasenode._call.now", lambda: clock[0]):
-            self.run_loop(Call(transport, Request("renew-session", lingers=True), 60).run())
+
+        async def main():
+            await Call(transport, Request("renew-session", lingers=True), 60).run()
+
+        self.run_loop(main())
         self.assertEqual(transport.send.call_count, 1)
         self.assertEqual(transport.hedges.delay, Hedges().delay)  # still the initial delay
 
