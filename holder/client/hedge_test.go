@@ -230,7 +230,7 @@ func TestAdminCallsAreNotHedged(t *testing.T) {
 }
 
 // The only endpoint leads to a bad node for 2 s, and new connections then lead to a good one. The client must
-// get there within the default TTL. Without reconnecting it never would, because the bad node answers keepalives.
+// get there within the default TTL. Without reconnecting it never would, because the bad node responds to pings.
 func TestReconnectReachesAnotherNodeBehindLoadBalancer(t *testing.T) {
 	for name, fail := range map[string]func(*backend){
 		"silent":    func(b *backend) { delayResponses(time.Hour, b) },
