@@ -400,7 +400,7 @@ bench-peers: build ## compare with etcd and ZooKeeper; writes bench/RESULTS.md
 bench-gray: build ## compare with etcd on slow disks and links (Linux); writes bench/GRAY.md
 	$(call run-bench,gray) --out GRAY.md $(ARGS)
 
-# Takes about 20 minutes. ARGS="--scenarios libraries,proxies" only searches for the largest fleets.
+# Takes about 17 minutes. ARGS="--scenarios libraries,proxies" only searches for the largest fleets.
 .PHONY: bench-fleet
 bench-fleet: build ## compare with etcd in large fleets and with many leases (Linux, root); writes bench/FLEET.md
 	$(call run-bench,fleet) --out FLEET.md $(ARGS)
