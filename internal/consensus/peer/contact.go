@@ -108,7 +108,13 @@ type memberContact struct {
 func (m *memberContact) knows(progress uint64) bool { return m.reached && m.progress == progress }
 
 // await returns when all exchanges have ended, contactGrace after a quorum has responded, or when ctx ends.
+// Meanwhile it retries, because a member that starts later may not know this node's address.
 func (c *contacts) await(ctx context.Context) {
+	// The timeout limits only the retries: a response that has arrived may reveal a rollback, and must be verified.
+	retries, cancel := context.WithTimeout(ctx, c.port.handshakeTimeout())
+	defer cancel()
+	retry := time.NewTicker(contactInterval)
+	defer retry.Stop()
 	var grace <-chan time.Time
 	for !c.idle() {
 		if grace == nil && c.port.reachedQuorum() {
@@ -116,6 +122,8 @@ func (c *contacts) await(ctx context.Context) {
 		}
 		select {
 		case <-c.port.contacted: // a member was verified, or an exchange has ended
+		case <-retry.C:
+			c.startExchanges(retries)
 		case <-grace:
 			return
 		case <-ctx.Done():

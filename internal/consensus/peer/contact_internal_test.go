@@ -112,3 +112,80 @@ func TestContactWaitsBrieflyBeyondAQuorum(t *testing.T) {
 		})
 	}
 }
+
+// n3 is silent, and n2 is down when n1 starts. n2 does not dial n1 later either, as when n1 has a new address. The two
+// are a quorum, so n1 must try n2 again instead of waiting for n3. Its retries must not prolong the wait.
+func TestContactRetriesWhileItWaitsForAQuorum(t *testing.T) {
+	const grace, refusalTime = DefaultTimeout / 10, contactInterval / 4
+	for name, test := range map[string]struct {
+		n2Starts, want time.Duration
+	}{
+		"n2 starts":     {n2Starts: contactInterval / 2, want: contactInterval + grace},
+		"n2 stays down": {n2Starts: time.Hour, want: DefaultTimeout * 3 / 5},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
+				n1 := offlinePort(t, t.TempDir(), "n1")
+				n2 := offlinePort(t, t.TempDir(), "n2")
+				m := InitialMembership(tableOf(n1, n2, offlinePort(t, t.TempDir(), "n3")))
+				require.NoError(t, errors.Join(n1.SetMembership(m), n2.SetMembership(m)))
+				began := time.Now()
+				n1.cfg.AddrOf = func(name string) (string, bool) { return name, true }
+				n1.cfg.Dial = func(ctx context.Context, name string) (net.Conn, error) {
+					if name != "n2" {
+						<-ctx.Done()
+						return nil, ctx.Err()
+					}
+					if time.Since(began) < test.n2Starts {
+						select {
+						case <-ctx.Done():
+						case <-time.After(refusalTime):
+						}
+						return nil, errors.New("connection refused")
+					}
+					client, server := net.Pipe()
+					n2.wg.Go(func() { n2.serveConn(server) })
+					return socketLikePipe{client}, nil
+				}
+
+				require.NoError(t, n1.Contact(t.Context()))
+				require.Equal(t, test.want, time.Since(began))
+			})
+		})
+	}
+}
+
+// The witness n2 has moved, and responds just before the handshake timeout. n1 accepts that response only after a dial
+// of n2's previous address, which is silent. It must not vote meanwhile.
+func TestContactVerifiesResponseBeyondTheTimeout(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		n1 := offlinePort(t, t.TempDir(), "n1")
+		n2 := offlinePort(t, t.TempDir(), "n2")
+		table := tableOf(n1, n2, offlinePort(t, t.TempDir(), "n3"))
+		for i := range table {
+			table[i].Addr = table[i].ID + ":1"
+		}
+		m := InitialMembership(table)
+		require.NoError(t, errors.Join(n1.SetMembership(m), n2.SetMembership(m)))
+		require.NoError(t, n2.cfg.Identity.setLastStart("n1", LastStart{StartCount: 9}))
+		const moved = "moved:1"
+		n1.cfg.Seeds = []Member{{ID: "n2", Addr: moved}}
+		n1.cfg.Expelled = func(error) {}
+		n1.cfg.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
+			var connected <-chan time.Time
+			if addr == moved {
+				connected = time.After(n1.handshakeTimeout() - time.Millisecond)
+			}
+			select {
+			case <-ctx.Done():
+				return nil, ctx.Err()
+			case <-connected:
+			}
+			client, server := net.Pipe()
+			n2.wg.Go(func() { n2.serveConn(server) })
+			return socketLikePipe{client}, nil
+		}
+
+		require.ErrorAs(t, n1.Contact(t.Context()), new(*RolledBackError))
+	})
+}
