@@ -111,8 +111,10 @@ func (m *memberContact) knows(progress uint64) bool { return m.reached && m.prog
 // Meanwhile it retries, because a member that starts later may not know this node's address.
 func (c *contacts) await(ctx context.Context) {
 	// The timeout limits only the retries: a response that has arrived may reveal a rollback, and must be verified.
-	retries, cancel := context.WithTimeout(ctx, c.port.handshakeTimeout())
-	defer cancel()
+	// For the same reason, the retries are not canceled when the wait ends.
+	deadline := time.Now().Add(c.port.handshakeTimeout())
+	retries, cancel := context.WithDeadline(c.port.ctx, deadline)
+	context.AfterFunc(retries, cancel)
 	retry := time.NewTicker(contactInterval)
 	defer retry.Stop()
 	var grace <-chan time.Time
@@ -123,7 +125,9 @@ func (c *contacts) await(ctx context.Context) {
 		select {
 		case <-c.port.contacted: // a member was verified, or an exchange has ended
 		case <-retry.C:
-			c.startExchanges(retries)
+			if time.Until(deadline) > contactInterval/2 { // with less time, even a healthy member may time out
+				c.startExchanges(retries)
+			}
 		case <-grace:
 			return
 		case <-ctx.Done():

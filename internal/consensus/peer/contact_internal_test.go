@@ -3,15 +3,18 @@ package peer
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/internal/test/logtest"
 )
 
 // Nodes tell each other how often they have started and how far they have applied the log. With that, the others can
@@ -113,46 +116,105 @@ func TestContactWaitsBrieflyBeyondAQuorum(t *testing.T) {
 	}
 }
 
+// scriptedPorts returns the ports of n members, by ID. For each of n1's dials, script gets the member and the time since
+// the start, and returns how long the dial takes and whether it then connects.
+func scriptedPorts(
+	t *testing.T, n int, script func(id string, at time.Duration) (delay time.Duration, connects bool),
+) map[string]*Port {
+	ports := map[string]*Port{}
+	var all []*Port
+	for i := range n {
+		id := fmt.Sprint("n", i+1)
+		ports[id] = offlinePort(t, t.TempDir(), id)
+		all = append(all, ports[id])
+	}
+	for _, p := range all {
+		require.NoError(t, p.SetMembership(InitialMembership(tableOf(all...))))
+	}
+	began := time.Now()
+	ports["n1"].cfg.AddrOf = func(id string) (string, bool) { return id, true }
+	ports["n1"].cfg.Dial = func(ctx context.Context, id string) (net.Conn, error) {
+		delay, connects := script(id, time.Since(began))
+		select {
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		case <-time.After(delay):
+		}
+		if !connects {
+			return nil, errors.New("connection refused")
+		}
+		client, server := net.Pipe()
+		ports[id].wg.Go(func() { ports[id].serveConn(server) })
+		return socketLikePipe{client}, nil
+	}
+	return ports
+}
+
 // n3 is silent, and n2 is down when n1 starts. n2 does not dial n1 later either, as when n1 has a new address. The two
 // are a quorum, so n1 must try n2 again instead of waiting for n3. Its retries must not prolong the wait.
 func TestContactRetriesWhileItWaitsForAQuorum(t *testing.T) {
-	const grace, refusalTime = DefaultTimeout / 10, contactInterval / 4
+	const grace = DefaultTimeout / 10
 	for name, test := range map[string]struct {
-		n2Starts, want time.Duration
+		retryTakes, want time.Duration
 	}{
-		"n2 starts":     {n2Starts: contactInterval / 2, want: contactInterval + grace},
-		"n2 stays down": {n2Starts: time.Hour, want: DefaultTimeout * 3 / 5},
+		"n2 starts":         {retryTakes: 0, want: contactInterval + grace},
+		"n2 becomes silent": {retryTakes: time.Hour, want: DefaultTimeout * 3 / 5},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
-				n1 := offlinePort(t, t.TempDir(), "n1")
-				n2 := offlinePort(t, t.TempDir(), "n2")
-				m := InitialMembership(tableOf(n1, n2, offlinePort(t, t.TempDir(), "n3")))
-				require.NoError(t, errors.Join(n1.SetMembership(m), n2.SetMembership(m)))
+				ports := scriptedPorts(t, 3, func(id string, at time.Duration) (time.Duration, bool) {
+					if id == "n3" {
+						return time.Hour, false
+					}
+					if at == 0 {
+						return 0, false
+					}
+					return test.retryTakes, true
+				})
 				began := time.Now()
-				n1.cfg.AddrOf = func(name string) (string, bool) { return name, true }
-				n1.cfg.Dial = func(ctx context.Context, name string) (net.Conn, error) {
-					if name != "n2" {
-						<-ctx.Done()
-						return nil, ctx.Err()
-					}
-					if time.Since(began) < test.n2Starts {
-						select {
-						case <-ctx.Done():
-						case <-time.After(refusalTime):
-						}
-						return nil, errors.New("connection refused")
-					}
-					client, server := net.Pipe()
-					n2.wg.Go(func() { n2.serveConn(server) })
-					return socketLikePipe{client}, nil
-				}
-
-				require.NoError(t, n1.Contact(t.Context()))
+				require.NoError(t, ports["n1"].Contact(t.Context()))
 				require.Equal(t, test.want, time.Since(began))
 			})
 		})
 	}
+}
+
+// n1 has moved, so every retry includes n2, the only one of four members that is not silent.
+func TestContactDoesNotWarnAboutHealthyMember(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		n1 := scriptedPorts(t, 5, func(id string, _ time.Duration) (time.Duration, bool) {
+			if id == "n2" {
+				return time.Millisecond, true
+			}
+			return time.Hour, false
+		})["n1"]
+		var log logtest.Buffer
+		n1.cfg.Logger = hclog.New(&hclog.LoggerOptions{Output: &log})
+		n1.cfg.PeerAddr = "moved:1"
+
+		require.NoError(t, n1.Contact(t.Context()))
+		require.Contains(t, log.String(), "addr=n3")
+		require.NotContains(t, log.String(), "addr=n2")
+	})
+}
+
+// The witness n3 refuses the first dial, and responds to the retry only after n1 has stopped waiting.
+func TestContactAcceptsLateResponseToARetry(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		const witnessTakes = contactInterval * 3 / 4
+		ports := scriptedPorts(t, 3, func(id string, at time.Duration) (time.Duration, bool) {
+			if id == "n2" {
+				return contactInterval * 11 / 10, true // n1 is still waiting when the retry is due
+			}
+			return witnessTakes, at > 0
+		})
+		require.NoError(t, ports["n3"].cfg.Identity.setLastStart("n1", LastStart{StartCount: 9}))
+		began, expelled := time.Now(), make(chan time.Duration, 1)
+		ports["n1"].cfg.Expelled = func(error) { expelled <- time.Since(began) }
+
+		require.NoError(t, ports["n1"].Contact(t.Context()))
+		require.Equal(t, contactInterval+witnessTakes, <-expelled)
+	})
 }
 
 // The witness n2 has moved, and responds just before the handshake timeout. n1 accepts that response only after a dial
