@@ -3,6 +3,7 @@ package raftnet_test
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/raftnet"
 )
 
@@ -37,37 +39,58 @@ func slowDisks(d time.Duration, members ...*member) {
 	}
 }
 
-// All links or all disks become slow and recover, and the leader stays. When it is killed during a second slow
-// spell, one election is enough.
-func TestUniformSlownessCausesNoElection(t *testing.T) {
+// forEachSlowness runs test for slow links and slow disks, with several delays d. slow sets the delay on all members.
+func forEachSlowness(t *testing.T, test func(t *testing.T, slow func(*cluster, time.Duration), d time.Duration)) {
 	for _, d := range []time.Duration{200 * time.Millisecond, 600 * time.Millisecond, 2 * time.Second} {
 		for name, slow := range map[string]func(*cluster, time.Duration){
 			"links": func(c *cluster, d time.Duration) { c.setRoundTrip(d, c.members...) },
 			"disks": func(c *cluster, d time.Duration) { slowDisks(d, c.members...) },
 		} {
-			t.Run(fmt.Sprint(name, d), func(t *testing.T) {
-				withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
-					term := l.Term()
-					slow(c, d)
-					c.write(20 * time.Second)
-					h := followers[0].Health()
-					if h.CommitLatency < d || max(h.WriteLatency, h.Peers[string(l.id)].RoundTrip) != d {
-						t.Errorf("Health() = %+v, want latencies that reflect the delay of %v", h, d)
-					}
-					slow(c, 0)
-					c.write(5 * time.Second)
-					c.assertStillLeader(l, term)
-
-					slow(c, d)
-					c.write(5 * d)
-					c.kill(l)
-					if next := c.awaitFailover(l, 12*d); next.Term() != term+1 {
-						t.Errorf("a slow election took %d terms, want 1", next.Term()-term)
-					}
-				})
-			})
+			t.Run(fmt.Sprint(name, d), func(t *testing.T) { test(t, slow, d) })
 		}
 	}
+}
+
+// All links or all disks become slow and recover, and the leader stays. When it is killed during a second slow spell,
+// it is replaced. That has no worst case: raft's random timeouts can precede a slow poll, and split the vote.
+func TestUniformSlownessCausesNoElection(t *testing.T) {
+	forEachSlowness(t, func(t *testing.T, slow func(*cluster, time.Duration), d time.Duration) {
+		withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
+			term := l.Term()
+			slow(c, d)
+			c.write(20 * time.Second)
+			h := followers[0].Health()
+			if h.CommitLatency < d || max(h.WriteLatency, h.Peers[string(l.id)].RoundTrip) != d {
+				t.Errorf("Health() = %+v, want latencies that reflect the delay of %v", h, d)
+			}
+			slow(c, 0)
+			c.write(5 * time.Second)
+			c.assertStillLeader(l, term)
+
+			slow(c, d)
+			c.write(5 * d)
+			c.kill(l)
+			replaced := func() bool { return slices.ContainsFunc(followers, (*member).IsLeader) }
+			require.Eventually(t, replaced, 10*time.Minute, d)
+		})
+	})
+}
+
+// The detector gives a slow election time to finish. Raft's own timeouts are too long to interfere here.
+func TestSlowElectionTakesOneTerm(t *testing.T) {
+	forEachSlowness(t, func(t *testing.T, slow func(*cluster, time.Duration), d time.Duration) {
+		bubble.Test(t, func(t *testing.T) {
+			c := openClusterWith(t, 3, func(cfg *raftnet.Config) { cfg.Tuning.ElectionTimeout = time.Minute })
+			defer c.close()
+			defer c.heal()
+			l := c.leader()
+			term := l.Term()
+			slow(c, d)
+			c.write(20 * time.Second)
+			c.kill(l)
+			require.Equal(t, term+1, c.awaitFailover(l, 12*d).Term())
+		})
+	})
 }
 
 // The leader takes a second to respond to each ping. It stays for as long as it commits, and no longer.
