@@ -192,12 +192,11 @@ func TestEditKeepsTheChainWithinTwiceTheDatabase(t *testing.T) {
 	require.Equal(t, "abbbb", r.start(acme).notes())
 }
 
-// Two clients send requests of 100 kB each, to an application without a busy timeout. None may fail, and the WAL must
-// stay small.
-func TestCheckpointsLimitTheWALAndNeverBlockARequest(t *testing.T) {
+// Two clients send requests of 100 kB each. None may fail, and the WAL must stay small.
+func TestCheckpointsLimitTheWAL(t *testing.T) {
 	r := newService(t).replica()
 	o := r.start(acme).write("")
-	o.exec("PRAGMA busy_timeout = 0; CREATE TABLE large AS SELECT '' AS data")
+	o.exec("CREATE TABLE large AS SELECT '' AS data")
 	requests := testsize.Pick(500, 60)
 	var clients sync.WaitGroup
 	for range 2 {

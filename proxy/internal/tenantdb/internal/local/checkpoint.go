@@ -11,7 +11,7 @@ import (
 // does. The technique is Litestream's.
 //
 // To let the WAL restart, the copy replaces its reader, and keeps the old one until it has captured all that the new
-// one sees. That takes no write lock and no commit, so the application's transactions are not disturbed.
+// one sees. That takes no write lock and no commit, so it disturbs the application no more than any other reader.
 
 const (
 	// checkpointSteps is enough for a reader to catch up, and to retry twice if commits have come in between.
