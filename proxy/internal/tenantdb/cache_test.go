@@ -160,9 +160,9 @@ func TestCacheYieldsWhenTheDiskIsShort(t *testing.T) {
 	disk := new(limitedDisk)
 	disk.free.Store(1 << 30)
 	r := newService(t).replica(func(c *Config) { c.Disk = disk })
-	for _, key := range []string{"notes/a", "notes/b", "notes/c"} {
-		r.start(key).grow(1 << 20).stop()
-	}
+	r.start("notes/a").grow(1 << 20).stop()
+	r.start("notes/b").grow(1 << 20).stop()
+	r.start("notes/c").grow(1 << 19).stop() // smaller than the space that b frees, so only a failed write evicts it
 	for _, step := range []struct{ free, files int }{{4 << 20, 3}, {2 << 20, 2}, {0, 0}} {
 		disk.free.Store(int64(step.free))
 		require.NoError(t, r.CheckDisk(t.Context()))
