@@ -132,11 +132,13 @@ func (d database) migrate(t testing.TB, data string) {
 	}
 }
 
-// read returns the value of key, or "".
-func (d database) read(ctx context.Context, from interface {
+// rowQuerier is a pool, a connection or a transaction.
+type rowQuerier interface {
 	QueryRowContext(context.Context, string, ...any) *sql.Row
-}, key string,
-) (value string, err error) {
+}
+
+// read returns the value of key, or "".
+func (d database) read(ctx context.Context, from rowQuerier, key string) (value string, err error) {
 	err = from.QueryRowContext(ctx, d.get, key).Scan(&value)
 	if errors.Is(err, sql.ErrNoRows) {
 		return "", nil

@@ -53,6 +53,7 @@ func (d table) write(ctx context.Context, token guard.Token, value string, check
 
 // TestDatabases tests the guard on each database at each isolation level.
 func TestDatabases(t *testing.T) {
+	t.Parallel()
 	for name, start := range databases() {
 		t.Run(name, func(t *testing.T) {
 			d := start(t)
@@ -216,6 +217,7 @@ func testNewestConcurrentWriterWins(t *testing.T, a, b table) {
 
 // The statement also works with the native pgx API.
 func TestStatementWithoutDatabaseSQL(t *testing.T) {
+	t.Parallel()
 	d := postgreSQL(t)
 	ctx := t.Context()
 	conn, err := pgx.Connect(ctx, d.source)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"strings"
 
 	"github.com/leasenode/leasenode/holder/guard"
 )
@@ -13,7 +14,7 @@ type Dialect int
 
 // Supported dialects.
 const (
-	// PostgreSQL is version 9.5 or later.
+	// PostgreSQL is version 9.6 or later.
 	PostgreSQL Dialect = iota + 1
 	// MySQL is MySQL or MariaDB with InnoDB.
 	MySQL
@@ -54,10 +55,18 @@ func (d Dialect) Schema() string {
 //     affected row count would not work: it is 0 for both equal and stale tokens.
 //   - SQLite has one write lock per database. If another transaction has written since this one
 //     first read, the statement fails immediately with SQLITE_BUSY.
+//
+// In PostgreSQL, it also sets idle_in_transaction_session_timeout to 30 s if that is 0, the default.
+// The setting ends with the lock, so it does not affect the connection's next user.
 func (d Dialect) Statement() string {
 	switch d {
 	case PostgreSQL:
-		return `INSERT INTO leasenode_guard AS seen (lease_key, epoch) VALUES ($1, $2)
+		// A healthy transaction is rarely idle for 30 s, and an owner that is paused for so long has
+		// lost a lease with the default TTL anyway. An explicit 0 counts as unset: only pg_settings
+		// could tell the two apart, and it is too slow to read in every transaction.
+		return `INSERT INTO leasenode_guard AS seen (lease_key, epoch)
+SELECT $1, $2 FROM set_config('idle_in_transaction_session_timeout',
+  coalesce(nullif(current_setting('idle_in_transaction_session_timeout'), '0'), '30s'), true)
 ON CONFLICT (lease_key) DO UPDATE SET epoch = greatest(seen.epoch, excluded.epoch) RETURNING epoch`
 	case MySQL:
 		return `INSERT INTO leasenode_guard (lease_key, epoch) VALUES (?, LAST_INSERT_ID(?))
@@ -107,7 +116,17 @@ func (d Dialect) raise(ctx context.Context, tx *sql.Tx, token guard.Token) (newe
 	}
 	result, err := tx.ExecContext(ctx, d.Statement(), token.Key, epoch, epoch)
 	if err != nil {
-		return 0, err
+		return 0, explainLockTimeout(err)
 	}
 	return result.LastInsertId()
+}
+
+// explainLockTimeout adds advice to MySQL's error 1205. It matches the server's message, because
+// the error's type belongs to the driver.
+func explainLockTimeout(err error) error {
+	if !strings.Contains(err.Error(), "Lock wait timeout exceeded") {
+		return err
+	}
+	return fmt.Errorf("%w (a lost or paused owner may have left a transaction open: "+
+		"set idle_transaction_timeout in MariaDB, or wait_timeout in MySQL, on every owner's connections)", err)
 }

@@ -5,6 +5,8 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"os"
+	"strings"
 	"testing"
 
 	"github.com/leasenode/leasenode/holder"
@@ -21,6 +23,17 @@ func TestInvalidTokenDoesNotReachTheDatabase(t *testing.T) {
 		if _, invalid := errors.AsType[*lease.InvalidError](err); !invalid {
 			t.Errorf("dialect %d: Check = %v, want an InvalidError", d, err)
 		}
+	}
+}
+
+// Users of other languages copy the statement from the guide.
+func TestStatementIsInTheGuide(t *testing.T) {
+	guide, err := os.ReadFile("../../../docs/guides/state.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if want := "```sql\n" + sqlguard.PostgreSQL.Statement() + ";\n```"; !strings.Contains(string(guide), want) {
+		t.Errorf("state.md lacks:\n%s", want)
 	}
 }
 

@@ -11,4 +11,17 @@
 // Only writes in the same transaction as a Check are guarded. Transactions for the same key are
 // serialized. Deleting a row discards the key's epoch, so do not remove keys whose former owners
 // could still write.
+//
+// An owner that is lost or paused in a transaction blocks its successor until the database ends
+// that transaction:
+//
+//   - PostgreSQL ends it when it has been idle for 30 s, or for your own
+//     idle_in_transaction_session_timeout unless that is 0. This also applies to a healthy owner,
+//     but not while a statement runs.
+//   - MySQL and MariaDB cannot limit a single transaction, and wait for 8 hours by default. Set
+//     idle_transaction_timeout in MariaDB, or wait_timeout in MySQL, on every owner's connections.
+//   - SQLite keeps the lock until the process resumes or is killed.
+//
+// The timeout starts again for each of that owner's transactions that was waiting for the row. See
+// docs/guides/fencing.md.
 package sqlguard
