@@ -85,10 +85,9 @@ func (n *Node) certificateChecks(use string) []tlsfiles.Check {
 	if use == "peer" {
 		return peer.CertificateChecks(n.cfg.ID)
 	}
-	// The CA bundle verifies clients, and need not have signed this certificate. Trusted then never counts.
+	// The chain is not checked: this node's bundle verifies clients, and theirs may have other CAs.
 	host, _, _ := net.SplitHostPort(n.cfg.APIAddr)
-	const usage = x509.ExtKeyUsageServerAuth
-	return []tlsfiles.Check{tlsfiles.Allows(usage), tlsfiles.Trusted(usage), tlsfiles.Names(host)}
+	return []tlsfiles.Check{tlsfiles.Allows(x509.ExtKeyUsageServerAuth), tlsfiles.Names(host)}
 }
 
 // unauthenticatedPorts returns the ports that do not require TLS and listen on a non-loopback address.

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/spf13/cobra"
 
 	"github.com/leasenode/leasenode/holder/client"
@@ -53,8 +54,7 @@ type dialFunc func(endpoints []string, options ...client.Option) (clusterClient,
 
 // dialCluster is the dialFunc that is used outside tests.
 func dialCluster(endpoints []string, options ...client.Option) (clusterClient, error) {
-	quiet := client.WithLogger(slog.New(slog.DiscardHandler)) // commands report outages themselves
-	client, err := client.Dial(endpoints, append([]client.Option{quiet}, options...)...)
+	client, err := client.Dial(endpoints, options...)
 	if invalid, ok := errors.AsType[*lease.InvalidError](err); ok && invalid.Field == "endpoints" {
 		return nil, usagef("invalid --endpoints %s: %w", strings.Join(endpoints, ","), err)
 	}
@@ -123,7 +123,13 @@ func (e *timeoutError) Unwrap() error { return context.DeadlineExceeded }
 
 // connect returns a client for endpoints, configured by the global flags.
 func (a *app) connect(endpoints []string) (clusterClient, error) {
-	options := []client.Option{client.WithClusterID(a.clusterID), client.WithHedgeDelay(a.hedgeDelay)}
+	// Commands report outages themselves, so only the client's errors are logged, such as a failed TLS reload.
+	errorLog := hclog.New(&hclog.LoggerOptions{Level: hclog.Error, Output: a.diagnosticOutput(), JSONFormat: a.logsJSON})
+	options := []client.Option{
+		client.WithClusterID(a.clusterID),
+		client.WithHedgeDelay(a.hedgeDelay),
+		client.WithLogger(slog.New(logHandler{errorLog})),
+	}
 	if parent, ok := lookupEnv(a.env, "TRACEPARENT"); ok { // OpenTelemetry's convention for joining a trace
 		options = append(options, client.WithTraceparent(func(context.Context) string { return parent }))
 	}

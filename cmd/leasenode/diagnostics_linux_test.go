@@ -2,12 +2,16 @@ package main
 
 import (
 	"errors"
+	"net"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -171,5 +175,36 @@ func TestStorageFailureStopsNode(t *testing.T) {
 	// If the log is read, it must have the cause.
 	if log := failStorage(t, func(*exec.Cmd) {}); !regexp.MustCompile(`(?m)^leasenode: .*file too large`).MatchString(log) {
 		t.Error("the final message is missing")
+	}
+}
+
+// The cluster is unreachable, so each command keeps connecting, which is when it reloads its certificate.
+func TestLongRunningCommandsLogAFailedReload(t *testing.T) {
+	t.Parallel()
+	for line, want := range map[string]string{
+		"watch":          "TLS reload failed",
+		"lock k -- true": "TLS reload failed",
+		"proxy --service s --key main --upstream 127.0.0.1:1 --log-format json --listen " + porttest.Addrs(t, 1)[0]: `"@message":"TLS reload failed"`,
+	} {
+		t.Run(strings.Fields(line)[0], func(t *testing.T) {
+			t.Parallel()
+			dir := t.TempDir()
+			require.NoError(t, certs.CreateCA(dir, time.Now()))
+			require.NoError(t, certs.Issue(dir, certs.Request{Name: "c"}, time.Now()))
+			cert, key := certs.Paths(dir, "c")
+			var connected atomic.Bool
+			node := httptest.NewUnstartedServer(nil)
+			node.Config.ConnState = func(net.Conn, http.ConnState) { connected.Store(true) }
+			node.Start()
+			defer node.Close()
+
+			p := launch(t, append([]string{
+				"--endpoints", node.Listener.Addr().String(), "--timeout", waitTimeout.String(),
+				"--tls-cert", cert, "--tls-key", key, "--tls-ca", filepath.Join(dir, certs.CAFile),
+			}, strings.Fields(line)...)...)
+			polltest.Eventually(t, waitTimeout, "it has loaded the certificate", connected.Load)
+			require.NoError(t, os.WriteFile(cert, nil, 0o600))
+			polltest.Eventually(t, waitTimeout, "it logs", func() bool { return strings.Contains(p.stderr.String(), want) })
+		})
 	}
 }

@@ -85,6 +85,7 @@ SIGHUP reloads the certificates.`,
 		logOptions := serveOptions{logLevel: level, logFormat: format}
 		logger := logOptions.logger(a.diagnostics).Named("proxy")
 		c.Log = slog.New(logHandler{logger})
+		a.logsJSON = format.value == "json"
 		c.Reload = reload
 		if len(args) > 0 {
 			c.Command = a.proxiedCommand(args, c.HangTimeout)

@@ -57,6 +57,7 @@ type app struct {
 	clusterFlags []string
 	// diagnostics queues messages for stderr. It is nil for short commands, which write directly.
 	diagnostics *logqueue.Writer
+	logsJSON    bool // --log-format is json
 }
 
 // defaultEndpoints are the default addresses of "leasenode dev".

@@ -77,8 +77,7 @@ func (c *conns) loadCredentials() error {
 		return err
 	}
 	logFailure := func(err error) { c.availability.Log.Error("TLS reload failed", "error", err) }
-	const usage = x509.ExtKeyUsageClientAuth
-	source, err := tlsfiles.Open(c.dialer.tls, logFailure, tlsfiles.Allows(usage), tlsfiles.Trusted(usage))
+	source, err := tlsfiles.Open(c.dialer.tls, logFailure, tlsfiles.Allows(x509.ExtKeyUsageClientAuth))
 	if err != nil {
 		return fmt.Errorf("load client certificates: %w", err)
 	}

@@ -50,7 +50,8 @@ func TestWithDialerReceivesUnresolvedAddresses(t *testing.T) {
 	}
 }
 
-func TestRenewedCertificateWithoutChainToTheCAIsRejected(t *testing.T) {
+// The client's bundle verifies the nodes, which may trust another CA for clients.
+func TestRenewedCertificateFromAnotherCAIsAccepted(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		issue := func() client.TLSFiles {
 			dir := t.TempDir()
@@ -73,6 +74,11 @@ func TestRenewedCertificateWithoutChainToTheCAIsRejected(t *testing.T) {
 		require.NoError(t, os.Chtimes(files.Cert, time.Now(), time.Now()))
 		_, err := c.Get(timeoutContext(t, long), lease.GetRequest{Key: "k"}) // handshakes read the files
 		wantCode(t, "get", err, lease.CodeUnavailable)
-		wantLogged(t, &log, 1, "would be rejected: x509: certificate signed by unknown authority")
+		wantLogged(t, &log, 0, "TLS reload failed")
+
+		require.NoError(t, os.WriteFile(files.Cert, nil, 0o600))
+		_, err = c.Get(timeoutContext(t, long), lease.GetRequest{Key: "k"})
+		wantCode(t, "get", err, lease.CodeUnavailable)
+		wantLogged(t, &log, 1, `msg="TLS reload failed"`)
 	})
 }

@@ -13,10 +13,12 @@ import (
 //
 // Open connections hide a bad renewal until they are lost, which is typically during a failover. So a reload rejects a
 // certificate that fails a check that the previous one passed when it was loaded. A check that never passed does not
-// count: the other side may have other CAs, or use another name.
+// count: the other side may have other CAs, or use another name. Once the previous certificate has expired, no check
+// counts, because keeping it is certain to fail.
 type Check func(certificates []*x509.Certificate, authorities *x509.CertPool) error
 
-// Trusted checks that the CA bundle accepts the certificate for usage.
+// Trusted checks that the CA bundle accepts the certificate for usage. Use it only if the other side has the same
+// bundle, or it would reject a certificate that works.
 func Trusted(usage x509.ExtKeyUsage) Check {
 	return func(certificates []*x509.Certificate, authorities *x509.CertPool) error {
 		err := chain{certificates, usage, time.Now()}.verify(authorities)
@@ -76,12 +78,13 @@ func (s *Source) Verify() error {
 // bundle, so that the removal of a CA is never delayed, and returns an error.
 func (s *Source) adoptLocked(m material) error {
 	passed := make([]bool, len(s.checks))
+	previousWorks := time.Now().Before(s.current.expires)
 	for i, check := range s.checks {
 		if len(m.chain) == 0 { // a client with a token
 			break
 		}
 		err := check(m.chain, m.authorities)
-		if err != nil && s.passed[i] {
+		if err != nil && s.passed[i] && previousWorks {
 			if !slices.Equal(s.current.bundle, m.bundle) { // a new pool makes CloseRevoked verify every connection again
 				s.current = s.current.withBundleOf(m)
 				err = fmt.Errorf("%w; the changed CA bundle %s is in effect", err, s.files.CA)

@@ -161,3 +161,16 @@ func TestReloadIgnoresCheckThatNeverPassed(t *testing.T) {
 		r.hasReplaced(previous)
 	})
 }
+
+func TestReloadNeverPrefersAnExpiredCertificate(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		ca := newCA(t)
+		r := newRenewal(t, ca, ca, tlsfiles.Names("a"))
+		previous := r.leaf()
+		time.Sleep(time.Until(previous.NotAfter) - time.Hour)
+		r.install(ca, 0, "b")
+		r.rejects(previous, "not a")
+		time.Sleep(time.Hour)
+		r.hasReplaced(previous)
+	})
+}

@@ -218,7 +218,8 @@ func TestPeerCertificateThatWouldBeRejectedIsReportedAtStartup(t *testing.T) {
 	require.Regexp(t, "will probably reject.*n1.pem.*intermediate", o.logs["n1"].String())
 }
 
-// Both ports get an unusable certificate. The node must keep the previous ones, and say so.
+// Both ports get an unusable certificate. The node must keep the previous ones, and say so. But it cannot know
+// which CAs its clients trust.
 func TestCertificatesThatWouldBeRejectedAreNotReloaded(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
@@ -231,7 +232,7 @@ func TestCertificatesThatWouldBeRejectedAreNotReloaded(t *testing.T) {
 		},
 		"no chain to the CA": {
 			func(a authority) tlsfiles.Files { return newAuthority(a.t).files("n1", "127.0.0.1") },
-			map[string]string{"tls_peer": "unknown authority", "tls_client": "unknown authority"},
+			map[string]string{"tls_peer": "unknown authority"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -255,6 +256,10 @@ func TestCertificatesThatWouldBeRejectedAreNotReloaded(t *testing.T) {
 					failed := o.count(t, "n1", "leasenode_config_reload_failed", config) == 1
 					return failed && strings.Contains(o.logs["n1"].String(), cause)
 				})
+			}
+			if _, rejected := test.causes["tls_client"]; !rejected {
+				require.Zero(t, o.count(t, "n1", "leasenode_config_reload_failed", "tls_client"))
+				return
 			}
 			_, err := c.dial().Get(c.within(time.Minute), lease.GetRequest{Key: "k"})
 			require.NoError(t, err)
