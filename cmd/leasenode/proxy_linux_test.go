@@ -498,3 +498,27 @@ func TestProxyReportsTheClientAlikeThroughOneHopOrTwo(t *testing.T) {
 		require.Equal(t, "192.0.2.1, 127.0.0.1", client(via))
 	}
 }
+
+// A process that runs no command, such as a node or a standby, inherits a child from the shell that it replaces.
+func TestProcess1ReapsOrphans(t *testing.T) {
+	t.Parallel()
+	unshare := []string{"unshare", "--map-root-user", "--pid", "--kill-child", "--mount-proc"}
+	if out, err := exec.Command(unshare[0], append(unshare[1:], "true")...).CombinedOutput(); err != nil {
+		t.Skipf("cannot create a PID namespace: %v: %s", err, out)
+	}
+	// One child exits once the shell is gone. The other reports when that one has been reaped.
+	const script = `(while [ "$(cat /proc/1/comm)" = sh ]; do sleep 0.05; done) & orphan=$!
+		(while [ -e /proc/$orphan ]; do sleep 0.05; done; echo reaped) &
+		exec "$@"`
+	addrs := porttest.Addrs(t, 3)
+	for _, line := range []string{
+		fmt.Sprintf("serve --id n1 --data-dir %s --api-addr %s --peer-addr %s --cluster n1=%[3]s", t.TempDir(), addrs[0], addrs[1]),
+		"lock k --endpoints " + addrs[2] + " -- true",
+	} {
+		p := launchWith(t, func(cmd *exec.Cmd) {
+			cmd.Args = slices.Concat(unshare, []string{"sh", "-c", script, "sh"}, cmd.Args)
+			cmd.Path, cmd.Err = exec.LookPath(unshare[0])
+		}, strings.Fields(line)...)
+		polltest.Eventually(t, waitTimeout, line+" reaps", func() bool { return p.stdout.String() == "reaped\n" })
+	}
+}

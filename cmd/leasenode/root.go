@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -67,6 +68,13 @@ const defaultEndpoints = "127.0.0.1:7201,127.0.0.1:7202,127.0.0.1:7203"
 func run(ctx context.Context, p process) int {
 	a := &app{process: p, output: newChoice("table", "json")}
 	defer a.flushDiagnostics()
+
+	var reaper sync.WaitGroup
+	defer reaper.Wait()
+	reaping, stopReaping := context.WithCancel(context.WithoutCancel(ctx)) // a shutdown can take long
+	defer stopReaping()
+	reaper.Go(func() { supervisor.ReapStrays(reaping) })
+
 	root := a.rootCommand()
 	root.SetArgs(p.args)
 	root.SetOut(p.stdout)

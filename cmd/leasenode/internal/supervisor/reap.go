@@ -56,16 +56,3 @@ func killChildren() {
 		_ = syscall.Kill(pid, syscall.SIGKILL)
 	}
 }
-
-// reapStrays matters only if "leasenode lock" is process 1 of a container. It then adopts unrelated orphans, such
-// as those of health checks, which would remain as zombies unless it reaps them.
-func reapStrays(guard int) {
-	if syscall.Getpid() != 1 {
-		return
-	}
-	for _, pid := range children() {
-		if pid != guard {
-			_, _ = syscall.Wait4(pid, nil, syscall.WNOHANG, nil)
-		}
-	}
-}

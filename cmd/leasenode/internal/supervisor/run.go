@@ -59,8 +59,6 @@ func (g *guardProcess) run(signals *Signals) error {
 				return err
 			}
 			jobs.listen() // undoes jobs.pause below
-			// As process 1 of a container, lock inherits unrelated processes, and must reap those that exit.
-			reapStrays(g.cmd.Process.Pid)
 		case received := <-jobs.signals: // from the terminal, such as Ctrl-Z
 			jobs.pause() // in case lock has raised the signal itself, by printing from the background
 			g.forward(signalNumber(received))
