@@ -119,9 +119,9 @@ func (cl *changeLog) write(level slog.Level, c Change) {
 // writeSummary logs the episode that has ended with the change of l.
 func (cl *changeLog) writeSummary(l *Lease) {
 	e := cl.episode
-	level := slog.LevelInfo
+	level, message := slog.LevelInfo, "no leases remain fenced"
 	if e.lost > 0 {
-		level = slog.LevelWarn
+		level, message = slog.LevelWarn, "leases were lost"
 	}
 
 	about := []any{
@@ -134,5 +134,5 @@ func (cl *changeLog) writeSummary(l *Lease) {
 	if e.fenced == 1 {
 		about = append(about, "key", l.Key(), "epoch", l.Epoch())
 	}
-	cl.log.Log(context.Background(), level, "no leases remain fenced", about...)
+	cl.log.Log(context.Background(), level, message, about...)
 }

@@ -402,7 +402,7 @@ func TestOutageLogsAreAggregated(t *testing.T) {
 		summary string
 	}{
 		"resumed": {window + margin/2, "level=INFO msg=\"no leases remain fenced\""},
-		"lost":    {2 * ttl, "level=WARN msg=\"no leases remain fenced\""},
+		"lost":    {2 * ttl, "level=WARN msg=\"leases were lost\""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withLiveHarness(t, func(t *testing.T, w *harness) {

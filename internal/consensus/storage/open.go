@@ -112,6 +112,7 @@ func Open(cfg Config) (*Stores, error) {
 	}
 
 	s.wg.Go(func() { s.watchdog.watchLoop(cfg.Wake, s.stop) })
+	s.wg.Go(func() { s.watchdog.logStalls(s.stop) })
 	s.wg.Go(func() { s.space.monitorLoop(s.stop) })
 	s.wg.Go(s.checkFilesLoop)
 	return s, nil

@@ -14,6 +14,9 @@ import (
 const (
 	wakeInterval = 100 * time.Millisecond
 	hangTimeout  = time.Minute
+	// A call that takes stallThreshold is logged, as in etcd. It can fence an owner whose TTL is a few seconds.
+	stallThreshold   = time.Second
+	stallLogInterval = time.Minute
 )
 
 // watchdog terminates the process when a single call has been in progress for hangTimeout (RW28). A disk that
@@ -26,6 +29,7 @@ type watchdog struct {
 	onHang  func(error)
 	logger  hclog.Logger
 	metrics *metrics
+	stalls  chan stall // for logStalls, because a write must not wait for the logger
 
 	mu    sync.Mutex
 	calls map[*diskCall]struct{}
@@ -39,11 +43,20 @@ type diskCall struct {
 	age time.Duration
 }
 
+// stall is a finished call that has taken at least stallThreshold.
+type stall struct {
+	op       string
+	duration time.Duration
+}
+
 // logTimeout limits the wait for logging the reason before the process exits.
 const logTimeout = 200 * time.Millisecond
 
 func newWatchdog(cfg Config, m *metrics) *watchdog {
-	return &watchdog{onHang: cfg.OnHang, logger: cfg.Logger, metrics: m, calls: map[*diskCall]struct{}{}}
+	return &watchdog{
+		onHang: cfg.OnHang, logger: cfg.Logger, metrics: m,
+		stalls: make(chan stall, 1), calls: map[*diskCall]struct{}{},
+	}
 }
 
 // begin is called at the start of an operation, and the returned function at its end.
@@ -53,10 +66,36 @@ func (w *watchdog) begin(op string) (end func()) {
 	defer w.mu.Unlock()
 	w.calls[c] = struct{}{}
 	return func() {
-		w.metrics.calls.WithLabelValues(op).Observe(time.Since(c.began).Seconds())
+		took := time.Since(c.began)
+		w.metrics.calls.WithLabelValues(op).Observe(took.Seconds())
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		delete(w.calls, c)
+		if c.age >= stallThreshold {
+			select {
+			case w.stalls <- stall{op, took}:
+			default: // the logger is blocked
+			}
+		}
+	}
+}
+
+// logStalls runs until stop is closed. Within stallLogInterval of a warning, it logs only a clearly longer stall, so
+// that a harmless one does not hide one that has fenced owners.
+func (w *watchdog) logStalls(stop <-chan struct{}) {
+	var logged stall
+	var loggedAt time.Time
+	for {
+		select {
+		case <-stop:
+			return
+		case s := <-w.stalls:
+			if time.Since(loggedAt) >= stallLogInterval || s.duration >= logged.duration+stallThreshold {
+				logged, loggedAt = s, time.Now()
+				w.logger.Warn("the disk has stalled; owners with a short TTL may have been fenced",
+					"op", s.op, "duration", s.duration.Round(time.Millisecond))
+			}
+		}
 	}
 }
 

@@ -182,6 +182,7 @@ func TestWatchdogFiresWithBlockedLogger(t *testing.T) {
 		if err != nil || !bytes.Contains(line[:n], []byte("disk hung")) {
 			t.Errorf("log line = %q, %v; want disk hung", line[:n], err)
 		}
+		require.NoError(t, stuck.Close()) // the stall is logged too
 		closeStores(t, p.Stores)
 	})
 }
@@ -222,4 +223,24 @@ func metricValue(t *testing.T, cfg storage.Config, name, label string) float64 {
 	}
 	t.Fatalf("metric %s not found", name)
 	return 0
+}
+
+func TestWatchdogLogsStalls(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		var log bytes.Buffer
+		p := openSlow(t, func(c *storage.Config) { c.Logger = hclog.New(&hclog.LoggerOptions{Output: &log}) })
+		defer closeStores(t, p.Stores)
+		logOf := func(stall time.Duration) string {
+			log.Reset()
+			p.hangFor(t, stall)
+			synctest.Wait()
+			return log.String()
+		}
+		assert.Empty(t, logOf(800*time.Millisecond))
+		assert.Regexp(t, `WARN.*the disk has stalled.*duration=1.2s\n$`, logOf(1200*time.Millisecond))
+		assert.Empty(t, logOf(1200*time.Millisecond), "a repetition")
+		assert.Contains(t, logOf(3*time.Second), "duration=3s", "a longer stall")
+		time.Sleep(time.Minute)
+		assert.Contains(t, logOf(1200*time.Millisecond), "duration=1.2s", "a minute later")
+	})
 }
