@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"syscall"
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/base/connlimit"
@@ -41,8 +42,11 @@ func (n *Node) listen(context.Context) error {
 			return nil
 		}
 		opened, err := n.deps.Listen(addr)
-		if err != nil {
+		if errors.Is(err, syscall.EADDRINUSE) {
 			return fmt.Errorf("%s-addr: %w: stop the process that uses the port, or choose another port", port, err)
+		}
+		if err != nil {
+			return fmt.Errorf("%s-addr: %w", port, err)
 		}
 		*ln = limiter.Limit(port, opened)
 		return nil

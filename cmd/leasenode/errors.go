@@ -11,6 +11,7 @@ import (
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/supervisor"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/protocol"
+	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/tenant"
 	"github.com/leasenode/leasenode/node"
@@ -179,10 +180,10 @@ func (a *app) message(err error) string {
 		return fmt.Sprintf(`%s (see "%s --help")`, text, a.command)
 	case errors.As(err, &attempt):
 		return text + "; retry with --request-id " + attempt.requestID
-	case lease.CodeOf(err) == lease.CodeUnavailable:
+	case lease.CodeOf(err) == lease.CodeUnavailable && !wire.HasHint(err):
 		return fmt.Sprintf(`%s; tried %s; %s`,
 			text, strings.Join(a.endpoints, ", "), a.remedy(client.IsServerError(err)))
-	case lease.CodeOf(err) == lease.CodeOutcomeUnknown:
+	case isUnavailable(err):
 		return fmt.Sprintf(`%s; tried %s`, text, strings.Join(a.endpoints, ", "))
 	default:
 		return text
@@ -195,11 +196,9 @@ func (a *app) remedy(responded bool) string {
 	if a.command == "leasenode status" {
 		advice = "check that the nodes are running"
 	}
-	if responded {
+	hasEndpoints := slices.Contains(a.clusterFlags, "--endpoints") || strings.Join(a.endpoints, ",") != defaultEndpoints
+	if responded || hasEndpoints {
 		return advice
-	}
-	if slices.Contains(a.clusterFlags, "--endpoints") || strings.Join(a.endpoints, ",") != defaultEndpoints {
-		return advice + ", and check that --endpoints lists client addresses (--api-addr), not peer addresses (--peer-addr)"
 	}
 	return advice + `, or start a local cluster with "leasenode dev"`
 }

@@ -4,10 +4,13 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
+	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/leasenode/leasenode/admin/backup"
+	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -30,8 +33,9 @@ func (a *app) initCommand() *cobra.Command {
 		Short: "Bootstrap a new cluster",
 		Long: `Bootstrap a cluster from nodes that run "leasenode serve" with the same --cluster and empty
 data directories. List those nodes in --endpoints; the command waits up to --timeout for
-them. It requires the admin permission and is safe to retry with the same flags.
-If a node belongs to another cluster or is joining one, nothing changes.
+them to run, and then to be healthy. It requires the admin permission and is safe to retry
+with the same flags. If a node belongs to another cluster or is joining one, nothing
+changes.
 
 Never run init from a startup script: after data loss, it would create a second cluster
 that reuses epochs. Use "leasenode member replace" for a lost disk.
@@ -79,6 +83,9 @@ func (a *app) initCluster(ctx context.Context, floor uint64) error {
 		if err != nil {
 			return err
 		}
+		if !result.Existed {
+			a.awaitHealthy(ctx)
+		}
 		output := initJSON{ClusterID: result.ClusterID, EpochFloor: floor, Existed: result.Existed}
 		return a.show(output, func(w io.Writer) {
 			text := initText(result)
@@ -88,6 +95,26 @@ func (a *app) initCluster(ctx context.Context, floor uint64) error {
 			fmt.Fprintln(w, text)
 		})
 	})
+}
+
+// awaitHealthy waits until every endpoint reports all members as healthy, so that the next command does not find them
+// still starting. The cluster exists either way, so it only prints a notice if ctx ends first.
+func (a *app) awaitHealthy(ctx context.Context) {
+	isUnhealthy := func(m client.Member) bool { return !m.Healthy }
+	for _, endpoint := range a.endpoints {
+		for {
+			status, err := a.queryEndpoint(ctx, endpoint)
+			if err == nil && status.Leader != "" && !slices.ContainsFunc(status.Members, isUnhealthy) {
+				break
+			}
+			select {
+			case <-time.After(50 * time.Millisecond):
+			case <-ctx.Done():
+				a.notice(`leasenode: not all nodes are healthy yet; %s`, a.remedy(true))
+				return
+			}
+		}
+	}
 }
 
 // initAndRestore replaces a lost cluster. It first creates a cluster that grants nothing until a restore has

@@ -26,8 +26,7 @@ import (
 func TestMessageForUnreachableCluster(t *testing.T) {
 	addr := porttest.Addrs(t, 1)[0]
 	const cause = "(connection refused); gave up: timed out after 300ms; "
-	hint := "tried " + addr + `; see "leasenode status --endpoints ` + addr + `", ` +
-		`and check that --endpoints lists client addresses (--api-addr), not peer addresses (--peer-addr)` + "\n"
+	hint := "tried " + addr + `; see "leasenode status --endpoints ` + addr + "\"\n"
 	for args, want := range map[string]string{
 		"renew k --owner o --epoch 1": `renew "k" at ` + addr + ": unavailable: not applied, safe to retry " + cause + hint,
 		"acquire k --owner o":         `acquire "k" at ` + addr + ": unavailable: not applied, safe to retry " + cause + hint,
@@ -126,13 +125,8 @@ func TestHintSuggestsDevOnlyForDefaultEndpoints(t *testing.T) {
 		store := leasetest.NewFaulty(leasetest.NewMemory(lease.NewSystemClock()))
 		store.Partition()
 		got := invocation{env: c.env, cluster: fakeCluster{Store: store, statusErr: lease.ErrUnavailable}}.run(strings.Fields(c.args)...)
-		// The message has exactly one of two hints.
-		suggestsDev := strings.Contains(got.stderr, "leasenode dev")
-		blamesAddress := strings.Contains(got.stderr, "--peer-addr")
-		if got.code != exitUnavailable || suggestsDev != c.dev || blamesAddress == suggestsDev {
-			t.Errorf("%s with environment %v = %+v, want exitUnavailable and a hint for dev (not --peer-addr): %v",
-				c.args, c.env, got, c.dev)
-		}
+		assert.Equal(t, exitUnavailable, got.code, c)
+		assert.Equal(t, c.dev, strings.Contains(got.stderr, "leasenode dev"), c)
 	}
 }
 

@@ -105,7 +105,7 @@ func commandsEchoing(t *testing.T, char, key, owner string) [][]string {
 		{"sessions"},
 		{"proxy", "--service", char, "--listen", char, "--key", char},
 		{"database", "export", key, char, "--sqlite", char},
-		{"init"},
+		{"init", "--timeout", "10ms"},
 		{"kubernetes", "setup", char, "--replicas", char},
 		{"status"},
 		{"health"},

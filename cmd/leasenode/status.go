@@ -147,7 +147,7 @@ func policiesText(s client.Status) string {
 			each = append(each, m.ID+" "+orDash(m.Policy))
 		}
 	}
-	if len(distinct) < 2 {
+	if len(distinct) < 2 || awaitsInit(s) { // before init, a node knows only its own policy
 		return ""
 	}
 	return "the nodes have different policies (" + strings.Join(each, ", ") + "): " +

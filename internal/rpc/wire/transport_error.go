@@ -64,8 +64,21 @@ func transportText(meaning error, effect Effect, message string) string {
 	return text + " (" + withHint(why) + ")"
 }
 
-// withHint appends the likely misconfiguration to the text of a connection error, if it knows one.
+// HasHint reports whether the text of err, from [FromCall], names a likely misconfiguration.
+func HasHint(err error) bool {
+	transport, ok := errors.AsType[*transportError](err)
+	return ok && hintFor(errors.Join(transport.causes...).Error()) != ""
+}
+
+// withHint puts the likely misconfiguration before the text of a connection error, if it knows one.
 func withHint(why string) string {
+	if hint := hintFor(why); hint != "" {
+		return hint + ": " + why
+	}
+	return why
+}
+
+func hintFor(why string) string {
 	mismatches := []struct{ sign, hint string }{
 		{"unknown certificate authority", "the node does not trust the CA that signed the client's certificate"},
 		{"signed by unknown authority", "the client does not trust the CA that signed the node's certificate"},
@@ -74,20 +87,20 @@ func withHint(why string) string {
 		{"tls: certificate required", "the node requires a certificate"},
 		{"tls: bad certificate", "the node has rejected the client's certificate"},
 		// A node that rejects a certificate closes the connection, often before the client has read why.
-		{"broken pipe", "if this persists with TLS, check that the client has a certificate that the node accepts"},
+		{"broken pipe", "the node may require TLS, with a certificate that the node accepts (--tls-cert)"},
 		{"missing selected ALPN property", "the endpoint may be a peer port or a proxy instead of the node's --api-addr"},
 		// Both a peer port and a TLS port close the connection without a response.
 		{
 			"reading server preface",
-			"the endpoint may be a peer port instead of the node's --api-addr, or the node may require TLS",
+			"the node may require TLS (--tls-cert, --tls-key and --tls-ca), or this may be its peer port",
 		},
 	}
 	for _, mismatch := range mismatches {
 		if strings.Contains(why, mismatch.sign) {
-			return why + "; " + mismatch.hint
+			return mismatch.hint
 		}
 	}
-	return why
+	return ""
 }
 
 // HTTPStatusPrefix precedes the HTTP status in gRPC's error about a plain HTTP response. The text is the only

@@ -34,7 +34,7 @@ func TestExpiredCertificateIsNotReportedMissing(t *testing.T) {
 		Reads,
 		"error reading server preface: remote error: tls: expired certificate",
 	)
-	if !strings.HasSuffix(got, "the client's certificate has expired, or the node's clock is wrong)") {
+	if !strings.Contains(got, "(the client's certificate has expired, or the node's clock is wrong: ") {
 		t.Errorf("transportText() = %q, want the expiry hint", got)
 	}
 }
