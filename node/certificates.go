@@ -52,7 +52,7 @@ func (n *Node) openCertificate(use string, files tlsfiles.Files, ports ...*net.L
 	if !files.Set() {
 		return nil, nil
 	}
-	onReloadError := func(err error) { n.deps.Logger.Error("cannot reload certificates", "error", err) }
+	onReloadError := func(err error) { n.deps.Logger.Error(tlsfiles.Summary(err), "error", err) }
 	source, err := tlsfiles.Open(files, onReloadError, n.certificateChecks(use)...)
 	if err != nil {
 		return nil, fmt.Errorf("%s TLS: %w", use, err)

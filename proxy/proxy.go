@@ -156,7 +156,7 @@ func newProxy(cluster ondemand.Store, c *Config) (*proxy, error) {
 
 	if c.TLS.Set() {
 		p.certificates, err = tlsfiles.Open(c.TLS, func(err error) {
-			c.Log.Error("cannot reload the certificates", "error", err)
+			c.Log.Error(tlsfiles.Summary(err), "error", err)
 		}, tlsfiles.Trusted(x509.ExtKeyUsageServerAuth), p.namesAdvertisedHost)
 		if err != nil {
 			return nil, err

@@ -145,7 +145,7 @@ func TestHangupReloadsCertificates(t *testing.T) {
 	require.NoError(t, os.Remove(ca))
 	for i := range 2 { // the node also notices the deletion by itself, but logs that only once
 		p.signal(t, syscall.SIGHUP)
-		awaitLog("cannot reload certificates", i+1)
+		awaitLog("TLS reload failed", i+1)
 	}
 }
 
@@ -199,7 +199,7 @@ func TestLongRunningCommandsLogAFailedReload(t *testing.T) {
 			defer node.Close()
 
 			p := launch(t, append([]string{
-				"--endpoints", node.Listener.Addr().String(), "--timeout", waitTimeout.String(),
+				"--endpoints", node.Listener.Addr().String(),
 				"--tls-cert", cert, "--tls-key", key, "--tls-ca", filepath.Join(dir, certs.CAFile),
 			}, strings.Fields(line)...)...)
 			polltest.Eventually(t, waitTimeout, "it has loaded the certificate", connected.Load)

@@ -76,7 +76,7 @@ func (c *conns) loadCredentials() error {
 	if err := c.dialer.tls.ValidateClient("tls-", c.dialer.token != nil); err != nil {
 		return err
 	}
-	logFailure := func(err error) { c.availability.Log.Error("TLS reload failed", "error", err) }
+	logFailure := func(err error) { c.availability.Log.Error(tlsfiles.Summary(err), "error", err) }
 	source, err := tlsfiles.Open(c.dialer.tls, logFailure, tlsfiles.Allows(x509.ExtKeyUsageClientAuth))
 	if err != nil {
 		return fmt.Errorf("load client certificates: %w", err)

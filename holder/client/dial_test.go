@@ -75,6 +75,7 @@ func TestRenewedCertificateFromAnotherCAIsAccepted(t *testing.T) {
 		_, err := c.Get(timeoutContext(t, long), lease.GetRequest{Key: "k"}) // handshakes read the files
 		wantCode(t, "get", err, lease.CodeUnavailable)
 		wantLogged(t, &log, 0, "TLS reload failed")
+		wantLogged(t, &log, 1, "is in use, but may be rejected")
 
 		require.NoError(t, os.WriteFile(files.Cert, nil, 0o600))
 		_, err = c.Get(timeoutContext(t, long), lease.GetRequest{Key: "k"})

@@ -77,24 +77,56 @@ func (s *Source) Verify() error {
 // adoptLocked makes m the current material. If its certificate fails a [Check] that counts, it adopts only the CA
 // bundle, so that the removal of a CA is never delayed, and returns an error.
 func (s *Source) adoptLocked(m material) error {
+	if len(m.chain) == 0 { // a client with a token
+		s.current = m
+		return nil
+	}
+	previous := s.current
+	previousWorks := len(previous.chain) > 0 && validNow(previous.chain, nil) == nil && time.Now().Before(previous.expires)
 	passed := make([]bool, len(s.checks))
-	previousWorks := time.Now().Before(s.current.expires)
+	doubt := m.lostChain(previous)
 	for i, check := range s.checks {
-		if len(m.chain) == 0 { // a client with a token
-			break
-		}
 		err := check(m.chain, m.authorities)
-		if err != nil && s.passed[i] && previousWorks {
-			if !slices.Equal(s.current.bundle, m.bundle) { // a new pool makes CloseRevoked verify every connection again
-				s.current = s.current.withBundleOf(m)
-				err = fmt.Errorf("%w; the changed CA bundle %s is in effect", err, s.files.CA)
-			}
-			return fmt.Errorf("%s would be rejected: %w", s.files.Cert, err)
+		passed[i] = err == nil || i == 0 // the dates always count
+		if err == nil || !s.passed[i] {
+			continue
 		}
-		passed[i] = err == nil
+		if !previousWorks {
+			doubt = err
+			continue
+		}
+		if !slices.Equal(previous.bundle, m.bundle) { // a new pool makes CloseRevoked verify every connection again
+			s.current = previous.withBundleOf(m)
+			err = fmt.Errorf("%w; the changed CA bundle %s is in effect", err, s.files.CA)
+		}
+		return fmt.Errorf("%s would be rejected: %w", s.files.Cert, err)
 	}
 	s.current, s.passed = m, passed
+	if doubt != nil {
+		s.onReloadError(doubtError{fmt.Errorf("%s: %w", s.files.Cert, doubt)})
+	}
 	return nil
+}
+
+// lostChain returns an error if the previous certificate chained to the bundle, and this one does not. That is either
+// a move to another CA, or a missing intermediate.
+func (m material) lostChain(previous material) error {
+	trusted := Trusted(x509.ExtKeyUsageAny)
+	if len(previous.chain) == 0 || trusted(previous.chain, m.authorities) != nil {
+		return nil
+	}
+	return trusted(m.chain, m.authorities)
+}
+
+// doubtError is a fault of a certificate that was adopted nevertheless.
+type doubtError struct{ error }
+
+// Summary returns the log message for an error that [Open]'s callback has received.
+func Summary(err error) string {
+	if _, isDoubt := errors.AsType[doubtError](err); isDoubt {
+		return "the reloaded certificate is in use, but may be rejected"
+	}
+	return "TLS reload failed"
 }
 
 // withBundleOf returns m with the CA bundle of other.

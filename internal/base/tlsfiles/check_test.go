@@ -172,5 +172,15 @@ func TestReloadNeverPrefersAnExpiredCertificate(t *testing.T) {
 		r.rejects(previous, "not a")
 		time.Sleep(time.Hour)
 		r.hasReplaced(previous)
+		require.Contains(t, tlsfiles.Summary(r.errors[1]), "may be rejected")
+
+		// A certificate that was not valid when it was adopted works later.
+		time.Sleep(certs.Lifetime)
+		r.install(ca, 24*time.Hour, "a")
+		r.Reload()
+		time.Sleep(24 * time.Hour)
+		previous, r.errors = r.leaf(), nil
+		r.install(ca, -2*certs.Lifetime, "a")
+		r.rejects(previous, "has expired")
 	})
 }

@@ -88,8 +88,8 @@ type stamp struct {
 	modified time.Time
 }
 
-// Open loads the files. If onReloadError is not nil, it is called when a later reload fails. A reload also
-// checks the certificate's dates and applies checks; see [Check].
+// Open loads the files. If onReloadError is not nil, it is called when a later reload fails, or adopts a doubtful
+// certificate; see [Summary]. A reload also checks the certificate's dates and applies checks; see [Check].
 func Open(files Files, onReloadError func(error), checks ...Check) (*Source, error) {
 	s := &Source{files: files, onReloadError: onReloadError, conns: map[connID]*revocableConn{}}
 	s.checks = append([]Check{validNow}, checks...)
@@ -155,7 +155,7 @@ func (s *Source) readLocked() {
 		err = s.adoptLocked(reloaded)
 	}
 	if err != nil && !s.lastReadFailed {
-		s.onReloadError(fmt.Errorf("TLS reload failed; keeping the previous certificates: %w", err))
+		s.onReloadError(fmt.Errorf("keeping the previous certificates: %w", err))
 	}
 	s.lastReadFailed = err != nil
 }
