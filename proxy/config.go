@@ -12,6 +12,7 @@ import (
 	"runtime"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
@@ -270,8 +271,12 @@ func (c *Config) checkPorts() error {
 		}
 		defer upstream.Close() // not sooner, so that the next check fails if both ports are the same
 	}
-	if err := c.system.checkBind(c.Listen); err != nil {
+	err := c.system.checkBind(c.Listen)
+	if errors.Is(err, syscall.EADDRINUSE) {
 		return fmt.Errorf("--listen must be free, and differ from --upstream: %w", err)
+	}
+	if err != nil {
+		return fmt.Errorf("--listen: %w", err)
 	}
 	return nil
 }

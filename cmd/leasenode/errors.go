@@ -165,6 +165,10 @@ func (a *app) failJSON(err error) {
 func (a *app) message(err error) string {
 	lines := strings.FieldsFunc(err.Error(), func(r rune) bool { return r == '\n' || r == '\r' })
 	text := strings.Join(lines, "; ")
+	hint := wire.Hint(err)
+	if before, after, found := strings.Cut(text, hint+": "); hint != "" && found {
+		text = hint + ": " + before + after
+	}
 
 	var usage *usageError
 	var attempt *attemptError
@@ -180,7 +184,7 @@ func (a *app) message(err error) string {
 		return fmt.Sprintf(`%s (see "%s --help")`, text, a.command)
 	case errors.As(err, &attempt):
 		return text + "; retry with --request-id " + attempt.requestID
-	case lease.CodeOf(err) == lease.CodeUnavailable && !wire.HasHint(err):
+	case lease.CodeOf(err) == lease.CodeUnavailable && hint == "":
 		return fmt.Sprintf(`%s; tried %s; %s`,
 			text, strings.Join(a.endpoints, ", "), a.remedy(client.IsServerError(err)))
 	case isUnavailable(err):

@@ -47,7 +47,7 @@ func TestFirstCommandsRaiseNoFalseAlarm(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	path := func(name string) string { return filepath.Join(dir, name) }
-	for _, args := range []string{"init", "node n 127.0.0.1", "client admin"} {
+	for _, args := range []string{"init", "node n0 127.0.0.1", "node n1 127.0.0.1", "node n2 127.0.0.1", "client admin"} {
 		require.Equal(t, exitOK, runDialing(t.Context(), "cert --dir "+dir+" "+args).code)
 	}
 	require.NoError(t, os.WriteFile(path("policy.yaml"), []byte("rules: [{identities: [admin], permissions: [admin]}]"), 0o600))
@@ -56,8 +56,10 @@ func TestFirstCommandsRaiseNoFalseAlarm(t *testing.T) {
 	}
 	addrs := porttest.Addrs(t, 6)
 	for i := range 3 {
+		own := tlsFlags(fmt.Sprint("n", i))
+		own += strings.ReplaceAll(own, "--tls", "--peer-tls")
 		launch(t, strings.Fields(fmt.Sprintf(
-			"serve --id n%d --data-dir %s --api-addr %s --peer-addr %s --cluster n0=%s,n1=%s,n2=%s --policy %s"+tlsFlags("n"),
+			"serve --id n%d --data-dir %s --api-addr %s --peer-addr %s --cluster n0=%s,n1=%s,n2=%s --policy %s"+own,
 			i, t.TempDir(), addrs[i], addrs[3+i], addrs[3], addrs[4], addrs[5], path("policy.yaml")))...)
 	}
 	endpoints := " --endpoints " + strings.Join(addrs[:3], ",")
@@ -69,11 +71,9 @@ func TestFirstCommandsRaiseNoFalseAlarm(t *testing.T) {
 	status := runDialing(t.Context(), "status"+admin).stdout
 	assert.Equal(t, 3, strings.Count(status, " yes "), status)
 
-	var plaintext outcome
-	polltest.Eventually(t, waitTimeout, "a command without TLS names it first", func() bool {
-		plaintext = runDialing(t.Context(), "status --timeout 500ms"+endpoints)
-		return strings.Contains(plaintext.stderr, "(the node may require TLS")
-	})
+	plaintext := runDialing(t.Context(), "status"+endpoints)
+	assert.Regexp(t, "^leasenode: the node may require TLS", plaintext.stderr)
+	assert.NotContains(t, plaintext.stderr, "gave up")
 	assert.NotContains(t, plaintext.stderr, "nodes are running")
 }
 

@@ -28,17 +28,20 @@ func (e *transportError) Unwrap() []error { return e.causes }
 // http1Sign is part of gRPC's error for an endpoint that responds with HTTP/1.
 const http1Sign = "looked like an HTTP/1.1 header"
 
-// IsNoCluster reports whether the error of a gRPC call shows that no cluster runs at the address:
-// it refuses connections, is not a gRPC port, or has a node that is not initialized.
+// noClusterSign matches gRPC's errors for an endpoint that refuses connections, closes them before it has responded,
+// or speaks HTTP/1. A slow endpoint must not match.
+var noClusterSign = regexp.MustCompile(`connection refused|actively refused|` + http1Sign +
+	`|reading server preface: .*(EOF|connection reset|remote error: tls)`)
+
+// IsNoCluster reports whether the error of a gRPC call shows that no usable cluster runs at the address: it refuses
+// connections, closes them without a response, is not a gRPC port, or has a node that is not initialized.
 func IsNoCluster(err error) bool {
 	err = FromCall(err, Reads)
 	transport, ok := errors.AsType[*transportError](err)
 	if !ok {
 		return errors.Is(err, ErrUninitialized)
 	}
-	text := errors.Join(transport.causes...).Error() // gRPC reports connection errors only as text
-	return strings.Contains(text, "connection refused") || strings.Contains(text, "actively refused") ||
-		strings.Contains(text, http1Sign)
+	return noClusterSign.MatchString(errors.Join(transport.causes...).Error())
 }
 
 // transportText returns the text of a transportError. meaning is [lease.ErrUnavailable] or
@@ -64,14 +67,17 @@ func transportText(meaning error, effect Effect, message string) string {
 	return text + " (" + withHint(why) + ")"
 }
 
-// HasHint reports whether the text of err, from [FromCall], names a likely misconfiguration.
-func HasHint(err error) bool {
-	transport, ok := errors.AsType[*transportError](err)
-	return ok && hintFor(errors.Join(transport.causes...).Error()) != ""
+// Hint returns the likely misconfiguration that the text of err, from [FromCall], names, or "".
+func Hint(err error) string {
+	if transport, ok := errors.AsType[*transportError](err); ok {
+		return hintFor(errors.Join(transport.causes...).Error())
+	}
+	return ""
 }
 
 // withHint puts the likely misconfiguration before the text of a connection error, if it knows one.
 func withHint(why string) string {
+	why, _, _ = strings.Cut(why, ". If you upgraded") // gRPC's advice is for its own users
 	if hint := hintFor(why); hint != "" {
 		return hint + ": " + why
 	}
@@ -83,7 +89,7 @@ func hintFor(why string) string {
 		{"unknown certificate authority", "the node does not trust the CA that signed the client's certificate"},
 		{"signed by unknown authority", "the client does not trust the CA that signed the node's certificate"},
 		{"tls: expired certificate", "the client's certificate has expired, or the node's clock is wrong"},
-		{"does not look like a TLS handshake", "the node does not use TLS"},
+		{"does not look like a TLS handshake", "the node does not use TLS, or this is its peer port"},
 		{"tls: certificate required", "the node requires a certificate"},
 		{"tls: bad certificate", "the node has rejected the client's certificate"},
 		// A node that rejects a certificate closes the connection, often before the client has read why.
