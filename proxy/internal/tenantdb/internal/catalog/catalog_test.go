@@ -255,6 +255,44 @@ func TestHistoryKeepsTheVersionBeforeAnEpoch(t *testing.T) {
 	require.Less(t, len(w.History()), 400, "the history is thinned")
 }
 
+// A rolling deployment moves the old release twice. The new one then crashes every second, and is later replaced.
+func TestHistoryKeepsTheVersionBeforeACrashLoop(t *testing.T) {
+	for name, commitBytes := range map[string]int64{"small commits": 8 << 10, "history never fits": databaseBytes} {
+		t.Run(name, func(t *testing.T) {
+			w := &writer{retention: 48 * time.Hour, now: time.Unix(1e9, 0)}
+			run := func(writes int, interval time.Duration) {
+				w.move(t)
+				for range writes {
+					w.now = w.now.Add(interval)
+					w.write()
+				}
+			}
+			for range 4 {
+				run(100, 5*time.Minute)
+				run(40, 500*time.Millisecond)
+			}
+			before, deployedAt := w.Head(), w.now
+			isKept := func() bool {
+				return slices.ContainsFunc(w.History(), func(f catalog.File) bool { return f.Version == before })
+			}
+			for range testsize.Pick(2000, 300) {
+				w.move(t)
+				w.now = w.now.Add(time.Second)
+				w.store(w.next(commitBytes))
+				w.write()
+				w.Catalog = w.Without(w.Garbage(w.now, w.retention))
+			}
+			for w.now.Sub(deployedAt) < w.retention {
+				require.True(t, isKept(), "after %v", w.now.Sub(deployedAt))
+				run(40, 7*time.Minute)
+			}
+			run(40, time.Hour)
+			run(40, time.Hour)
+			require.False(t, isKept(), "after the retention")
+		})
+	}
+}
+
 // Each epoch is an import, and six copies of the database are too many.
 func TestHistoryKeepsTwoOriginsIfAllDoNotFit(t *testing.T) {
 	var c catalog.Catalog

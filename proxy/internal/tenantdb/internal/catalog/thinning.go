@@ -1,6 +1,8 @@
 package catalog
 
 import (
+	"cmp"
+	"maps"
 	"math"
 	"math/bits"
 	"slices"
@@ -24,6 +26,10 @@ const (
 // import, a command or a migration, which is what an operator most often needs back.
 const retainedOrigins = 8
 
+// retainedRuns is how many of the epochs that have run longest keep their last version, whatever space that takes. A
+// release that keeps crashing has any number of short epochs, which must not displace the version from before it.
+const retainedRuns = 16
+
 // A density says how much history is retained: the interval between retained versions is their age divided by
 // the density. At a density of 4, the versions of an hour ago are up to 15 minutes apart, and those of a day ago
 // up to 6 hours.
@@ -45,6 +51,7 @@ func (c Catalog) retainedFiles(headChain []File, now time.Time, retention time.D
 	maxBytes := maxCopies*databaseBytes + negligibleBytes
 
 	t := thinning{now: now, retention: retention}
+	t.runEnds = t.longestRuns(history)
 	for _, t.origins = range []int{retainedOrigins, 2, 1, 0} {
 		for _, t.density = range []density{everyVersion, 1024, 256, 64, 16, 4} {
 			files = t.files(history)
@@ -62,6 +69,34 @@ type thinning struct {
 	retention time.Duration
 	density   density
 	origins   int
+	runEnds   []Version // see retainedRuns
+}
+
+// longestRuns returns the last versions of the past epochs that have run longest, among those within the retention.
+//
+// A run is measured from the last version of the previous epoch in the history. If epochs in between were thinned out,
+// it gets only its share of that time.
+func (t thinning) longestRuns(history []File) []Version {
+	runs := map[Version]time.Duration{}
+	lifetimes := t.lifetimes(history)
+	previous := -1
+	for i := range len(history) - 1 {
+		v, l := history[i].Version, lifetimes[i]
+		if history[i+1].Version.Epoch == v.Epoch {
+			continue
+		}
+		run := t.now.Sub(l.storedAt) // the oldest began at an unknown time, so it outranks the others
+		if previous >= 0 {
+			epochs := max(1, int64(v.Epoch.Lease)-int64(history[previous].Version.Epoch.Lease))
+			run = l.storedAt.Sub(lifetimes[previous].storedAt) / time.Duration(epochs)
+		}
+		if run > 0 && t.now.Sub(l.replacedAt) < t.retention {
+			runs[v] = run
+		}
+		previous = i
+	}
+	longestFirst := func(v, w Version) int { return cmp.Or(cmp.Compare(runs[w], runs[v]), w.Compare(v)) }
+	return slices.SortedFunc(maps.Keys(runs), longestFirst)[:min(len(runs), retainedRuns)]
 }
 
 // files returns the files that restore the head and the retained versions. It goes from the newest to the oldest,
@@ -77,7 +112,8 @@ func (t thinning) files(history []File) []File {
 		if isOrigin {
 			origins++
 		}
-		if isHead || isBase[f.Version] || t.retains(lifetimes[i], isOrigin && origins <= t.origins) {
+		exempt := isOrigin && (origins <= t.origins || slices.Contains(t.runEnds, f.Version))
+		if isHead || isBase[f.Version] || t.retains(lifetimes[i], exempt) {
 			files = append(files, f)
 			isBase[f.Base] = true
 		}
