@@ -34,6 +34,8 @@ type activation[T any] struct {
 	reason    Reason                  // why the key has to move or stop, if it was told to
 	timer     *time.Timer             // for the next step of a move, or nil
 	restUntil time.Duration           // balancing skips the key until then, because a peer has declined it
+	// offered means that the key has been offered for its current move.
+	offered   bool
 	idle      idleState
 	ranOnPeer bool  // the key has moved here, so if it fails now, this replica is probably at fault
 	workErr   error // set if the work hook has ended the activation
@@ -208,6 +210,7 @@ func (a *activation[T]) moveLocked(reason Reason, m keystate.Move) {
 // stayLocked cancels any move, because a peer has declined the key.
 func (a *activation[T]) stayLocked() {
 	a.reason = ""
+	a.offered = false
 	a.restUntil = a.replica.clock.Monotonic() + restTime
 	a.stepLocked((*keystate.Key).Stay)
 }

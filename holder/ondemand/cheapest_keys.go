@@ -21,7 +21,9 @@ func (p *placer[T]) cheapestKeysLocked(n int) (cheap, costly []*activation[T]) {
 		if free := found.byCost[keystate.Free]; len(free) >= n { // no other key could be cheaper
 			return free, nil
 		}
-		if !a.movableLocked() || p.offers.has(key) {
+		// In a drain, a key can wait long for its callers. A peer should use that time to prepare it.
+		needsSuccessor := r.draining() && a.life.Moving() && !a.offered
+		if !(a.movableLocked() || needsSuccessor) || p.offers.has(key) {
 			continue
 		}
 

@@ -54,7 +54,7 @@
 // its drain. The key then goes to the same peer, whose Prepare is canceled.
 //
 // A drain also moves a key without waiting if it has a long caller, or if [Replica.HandOver] keeps it, so as not to
-// miss a moment without callers. Unless such a key was offered before, no peer prepares it.
+// miss a moment without callers. A peer prepares it for as long as it has to stay.
 //
 // # Placement
 //

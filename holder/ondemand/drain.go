@@ -169,9 +169,8 @@ func (p *placer[T]) drainNextKeysLocked() {
 // drainBusyKeysLocked begins to move the keys that cannot stop yet, usually because of a long request.
 //
 // Suppose that a client sends one long poll after another. Its key can stop without a cut only in the gap between two
-// polls, and could miss that gap while it waited for its turn to be offered. So the key skips the offer. The client's
-// next request starts it on a peer anyway. A key that is on offer stops waiting for [Config.Prepare] for the same
-// reason.
+// polls, and could miss that gap while it waited for its turn to be offered. So the key waits neither for that
+// nor for [Config.Prepare]. If it is still here at its turn, it is offered like any other.
 func (p *placer[T]) drainBusyKeysLocked() {
 	for _, a := range p.replica.keys.byKey {
 		if a.movableLocked() && a.life.WouldWait(p.replica.drain.moveFor(a), p.now()) {

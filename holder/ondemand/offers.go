@@ -25,6 +25,7 @@ func (o *offer[T]) isAssignment() bool { return o.state == offerAssigned }
 
 // offerLocked asks a peer to take over a running key. The peer declines if it already has limit keys.
 func (p *placer[T]) offerLocked(a *activation[T], to string, limit int) {
+	a.offered = true
 	p.offers.open(a.key, a, p.peers[to], p.now())
 	p.group.Send(group.Message{
 		Peer:        to,

@@ -3,6 +3,7 @@ package ondemand_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -165,6 +166,24 @@ func TestPrepareThatOutlastsTheOfferStillGetsTheKey(t *testing.T) {
 		require.NoError(f, a.Drain(f.Context()))
 		f.within(tick, b.owns(1))
 		require.EqualValues(f, 1, b.finished.Load())
+	})
+}
+
+// Each key has a request that outlasts the drain, as an event stream does. There are more keys than one batch of offers.
+func TestPrepareRunsWhileAKeyWaitsForItsCallers(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		const keys = 300
+		a := f.joinOwner(keys, config{DrainTimeout: time.Minute})
+		b := f.joinSuccessor(time.Second, config{DrainTimeout: time.Minute})
+		for i := range keys {
+			route := a.wantRoute(fmt.Sprint("k/", i), "epoch 1")
+			context.AfterFunc(route.Context, route.Done)
+		}
+		time.Sleep(time.Second)
+		f.beginDrain(a)
+		f.within(30*time.Second, func() bool { return b.finished.Load() == keys })
+		require.True(f, a.owns(keys)())
+		f.within(time.Minute, b.owns(keys))
 	})
 }
 
