@@ -70,7 +70,7 @@ func (s *seededRun) run() {
 	case 2:
 		s.keys = []string{"main"}
 		s.runOnLeader(s.migration(taking(0)))
-		faults = append(faults, leaderFaults()...)
+		faults = slices.Concat(faults, leaderFaults(), standbyFaults())
 	}
 	s.config.SQLiteTimeout = pick(random, []time.Duration{2 * time.Second, s.config.SQLiteTimeout})
 	s.config.ShutdownDelay = time.Second

@@ -121,6 +121,27 @@ func databases() []Mutant {
 			Test:    "TestObjectsThatWereAbsentAreKeptAndCanBeExported",
 		},
 		{
+			Name:    "database-stale-copy-continued",
+			Rule:    "a cached database is continued only if the head descends from it",
+			Edits:   []Edit{{File: tenantdb + "/tenant.go", Old: "c.Descends(v, r.present.Version)", New: "true"}},
+			Package: "./" + tenantdb,
+			Test:    "TestStandbyForgetsAStray",
+		},
+		{
+			Name:    "database-damaged-copy-continued",
+			Rule:    "a cached database is continued only if its seal is intact",
+			Edits:   []Edit{{File: tenantdb + "/internal/local/restore.go", Old: " || !r.Present.isIntact(d)", New: ""}},
+			Package: "./" + tenantdb,
+			Test:    "TestStandbyWithADamagedCopyRestoresTheHead",
+		},
+		{
+			Name:    "database-deleted-without-an-audit",
+			Rule:    "local files are deleted only when the store is known to have them",
+			Edits:   []Edit{{File: tenantdb + "/vanished.go", Old: "return l.lacks(chain), nil", New: "return nil, nil"}},
+			Package: "./" + tenantdb,
+			Test:    "TestCloseStoresVanishedFilesAgain",
+		},
+		{
 			Name: "database-manifest-trusted-forever",
 			Rule: "an upload counts only after a recent read of the manifest",
 			Edits: []Edit{{

@@ -1,6 +1,7 @@
 package tenantdb
 
 import (
+	"cmp"
 	"context"
 	"math"
 	"os"
@@ -13,7 +14,8 @@ import (
 )
 
 // The cache has stored files of tenants that have stopped here, or are about to move here. It cannot be stale: a listing
-// still decides which files to restore, a stored file never changes, and decoding verifies its checksum.
+// still decides which files to restore, a stored file never changes, and decoding verifies its checksum. A database that
+// is already decoded is used only if its seal is intact, and the head descends from it.
 
 const (
 	maxCacheBytes = 2 << 30
@@ -23,16 +25,17 @@ const (
 	maxPrefetches = 2
 	// restoreGrowth estimates the disk space for a restore, from the size of its chain.
 	restoreGrowth = 4
+	// standbyGrowth is lower, because a standby's disk is meant for that one database.
+	standbyGrowth = 2
 	cacheGroup    = "cache"
 )
 
 // cached is the part of the cache for one tenant. The zero value has nothing.
 type cached struct {
-	dir   local.Dir
-	chain []catalog.File
-	// restored is the version of the database in dir, which no application has opened, or zero.
-	restored catalog.Version
-	bytes    int64
+	dir      local.Dir
+	chain    []catalog.File
+	restored local.Sealed
+	bytes    int64 // that count toward the cache's limits
 }
 
 func (c cached) remove() {
@@ -41,14 +44,13 @@ func (c cached) remove() {
 	}
 }
 
-// moveTo moves the files to dir, and returns the version of the database that dir then has.
-func (c cached) moveTo(dir local.Dir) (restored catalog.Version) {
+// moveTo moves the files and the database to dir.
+func (c cached) moveTo(dir local.Dir) {
 	defer c.remove()
 	moveFiles(c.chain, c.dir, dir)
-	if !c.restored.IsZero() && os.Rename(c.dir.Path(), dir.Path()) == nil {
-		return c.restored
+	if !c.restored.Version.IsZero() {
+		_ = os.Rename(c.dir.Path(), dir.Path()) // or it is decoded again
 	}
-	return catalog.Version{}
 }
 
 // moveFiles ignores errors, because a restore downloads what is missing.
@@ -62,15 +64,15 @@ func moveFiles(files []catalog.File, from, to local.Dir) {
 type cache struct {
 	prefetching chan struct{} // a semaphore
 
-	mu         sync.Mutex
-	entries    *simplelru.LRU[string, cached]
-	bytes      int64
-	prefetches map[string]chan struct{} // by key; each is closed at its end
+	mu      sync.Mutex
+	entries *simplelru.LRU[string, cached]
+	bytes   int64
+	locked  map[string]chan struct{} // see [cache.lock]; each is closed when its key is unlocked
 }
 
 func newCache() *cache {
 	entries, _ := simplelru.NewLRU[string, cached](math.MaxInt, nil) // the limits on bytes also limit the count
-	return &cache{prefetching: make(chan struct{}, maxPrefetches), entries: entries, prefetches: map[string]chan struct{}{}}
+	return &cache{prefetching: make(chan struct{}, maxPrefetches), entries: entries, locked: map[string]chan struct{}{}}
 }
 
 // take removes the entry of a key. Its directory then belongs to the caller.
@@ -129,7 +131,10 @@ func (m *Manager) emptyCache() (hadEntries bool) { return m.trimCache(math.MaxIn
 
 // addToCache takes over the directory of entry.
 func (m *Manager) addToCache(key string, entry cached) {
-	entry.bytes = entry.dir.Bytes()
+	entry.bytes = 0 // a standby's copy yields only to a full disk
+	if !m.standby.Load() {
+		entry.bytes = entry.dir.Bytes()
+	}
 	m.cache.put(key, entry).remove()
 	if !entry.chain[0].Version.Epoch.After(m.floor(key)) { // it was forgotten while it was not in the cache
 		m.cache.take(key).remove()
@@ -137,14 +142,25 @@ func (m *Manager) addToCache(key string, entry cached) {
 	m.trimCache(0)
 }
 
-// keepFiles moves the files of a chain to the cache. It cannot keep the database, which the application may have open.
-func (m *Manager) keepFiles(key string, from local.Dir, chain []catalog.File) {
-	if catalog.Bytes(chain) <= minCachedBytes {
-		return
+// takeFiles moves the files of a chain to a new entry. It cannot take the database, which the application may have open.
+func (m *Manager) takeFiles(from local.Dir, chain []catalog.File) (cached, error) {
+	if len(chain) == 0 {
+		return cached{}, nil
 	}
-	if dir, err := m.workspace.NewDir(cacheGroup); err == nil {
-		moveFiles(chain, from, dir)
-		m.addToCache(key, cached{dir: dir, chain: chain})
+	dir, err := m.workspace.NewDir(cacheGroup)
+	if err != nil {
+		return cached{}, err
+	}
+	moveFiles(chain, from, dir)
+	return cached{dir: dir, chain: chain}, nil
+}
+
+// keepIfLarge adds files to the cache if that would save time, and otherwise deletes them.
+func (m *Manager) keepIfLarge(key string, files cached) {
+	if catalog.Bytes(files.chain) > minCachedBytes {
+		m.addToCache(key, files)
+	} else {
+		files.remove()
 	}
 }
 
@@ -156,7 +172,9 @@ func (m *Manager) Prefetch(ctx context.Context, key string) {
 	done := make(chan struct{})
 	started := m.goUnlessClosed(func() {
 		defer close(done)
-		if err := m.prefetch(ctx, wanted, t); err != nil && ctx.Err() == nil {
+		if err := m.prefetch(ctx, wanted, t); err == nil {
+			m.config.Log.Debug("prefetched the database", "key", key)
+		} else if ctx.Err() == nil {
 			m.config.Log.Debug("cannot prefetch the database", "key", key, "error", err)
 		}
 	})
@@ -167,13 +185,12 @@ func (m *Manager) Prefetch(ctx context.Context, key string) {
 
 // prefetch waits for its turn until ctx ends, and downloads until wanted does.
 func (m *Manager) prefetch(ctx, wanted context.Context, t tenant) error {
-	l, err := t.listDir(m.withRetryLimit(ctx), m.floor(t.key))
-	if err != nil {
-		return err
-	}
-	chain, _ := l.Chain(l.Head())
-	if catalog.Bytes(chain) <= minCachedBytes {
-		return nil
+	if !m.standby.Load() { // most tenants are too small to wait for a turn
+		l, err := t.listDir(m.withRetryLimit(ctx), m.floor(t.key))
+		chain, _ := l.Chain(l.Head())
+		if err != nil || catalog.Bytes(chain) <= minCachedBytes {
+			return err
+		}
 	}
 	select {
 	case m.cache.prefetching <- struct{}{}:
@@ -181,67 +198,93 @@ func (m *Manager) prefetch(ctx, wanted context.Context, t tenant) error {
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	end, isOnlyOne := m.cache.beginPrefetch(t.key)
-	if !isOnlyOne {
-		return nil
-	}
-	defer end()
-
-	needed := restoreGrowth * catalog.Bytes(chain)
-	m.trimCache(needed)
-	if free, _ := m.config.Disk.Space(m.config.TempDir); free < needed {
-		return noRoomError(free)
-	}
-	return m.restoreToCache(m.withRetryLimit(wanted), t)
-}
-
-func (m *Manager) restoreToCache(ctx context.Context, t tenant) error {
-	dir, err := m.workspace.NewDir(cacheGroup)
+	unlock, err := m.cache.lock(ctx, t.key)
 	if err != nil {
 		return err
 	}
-	entry := cached{dir: dir}
-	r := restorer{tenant: t, dir: dir, present: m.cache.take(t.key).moveTo(dir)}
-	err = withRelisting(func() error {
+	defer unlock()
+	if m.database(t.key) != nil {
+		return nil
+	}
+
+	entry := m.cache.take(t.key)
+	err = m.refresh(m.withRetryLimit(m.processors.Limit(wanted)), t, &entry)
+	if len(entry.chain) == 0 || IsDiskFull(err) {
+		entry.remove()
+	} else {
+		m.addToCache(t.key, entry) // even after an error, it saves most of the next download
+	}
+	return err
+}
+
+// refresh brings entry to the tenant's head. It also fails if it has had to do without a corrupt object.
+func (m *Manager) refresh(ctx context.Context, t tenant, entry *cached) error {
+	if _, err := os.Stat(string(entry.dir)); err != nil { // there is none, or something has cleaned up temporary files
+		dir, err := m.workspace.NewDir(cacheGroup)
+		if err != nil {
+			return err
+		}
+		*entry = cached{dir: dir}
+	}
+	r := restorer{tenant: t, dir: entry.dir, present: entry.restored}
+	err := withRelisting(func() error {
 		l, err := t.listDir(ctx, m.floor(t.key))
 		if err != nil {
 			return err
 		}
-		entry.chain, err = r.restore(ctx, l.Catalog, l.Head())
+		head := l.Head()
+		if head.IsZero() { // an erasure removes the entry by itself, and otherwise it may be the only copy
+			return nil
+		}
+		chain, _ := l.Chain(head)
+		if err := m.makeRoom(chain, entry.dir); err != nil {
+			return err
+		}
+		chain, err = r.restore(ctx, l.Catalog, head)
+		if err == nil {
+			entry.chain, entry.restored = chain, entry.dir.Seal(head)
+		}
 		return err
 	})
-	if err != nil || len(entry.chain) == 0 {
-		entry.remove()
-		return err
+	if err == nil && len(r.corrupt) > 0 {
+		return r.corrupt[0]
 	}
-	entry.restored = entry.chain[len(entry.chain)-1].Version
-	m.addToCache(t.key, entry)
-	m.config.Log.Debug("prefetched the database", "key", t.key, "bytes", catalog.Bytes(entry.chain))
+	return err
+}
+
+// makeRoom trims the cache for a restore of chain, and fails if the disk is still too small. dir has part of it.
+func (m *Manager) makeRoom(chain []catalog.File, dir local.Dir) error {
+	growth := int64(restoreGrowth)
+	if m.standby.Load() {
+		growth = standbyGrowth
+	}
+	needed := growth*catalog.Bytes(chain) - dir.Bytes()
+	m.trimCache(needed)
+	if free, _ := m.config.Disk.Space(m.config.TempDir); free < needed {
+		return noRoomError(free)
+	}
 	return nil
 }
 
-func (c *cache) beginPrefetch(key string) (end func(), isOnlyOne bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.prefetches[key] != nil {
-		return nil, false
+// lock waits until nothing else is restoring the key, so that no two download the same files.
+func (c *cache) lock(ctx context.Context, key string) (unlock func(), err error) {
+	unlocked := make(chan struct{})
+	for {
+		c.mu.Lock()
+		current := cmp.Or(c.locked[key], unlocked)
+		c.locked[key] = current
+		c.mu.Unlock()
+		if current == unlocked {
+			break
+		}
+		if !await(ctx, current) {
+			return nil, context.Cause(ctx)
+		}
 	}
-	done := make(chan struct{})
-	c.prefetches[key] = done
 	return func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		delete(c.prefetches, key)
-		close(done)
-	}, true
-}
-
-// awaitPrefetch waits for a download of the key that is in progress.
-func (c *cache) awaitPrefetch(ctx context.Context, key string) {
-	c.mu.Lock()
-	done := c.prefetches[key]
-	c.mu.Unlock()
-	if done != nil {
-		await(ctx, done)
-	}
+		delete(c.locked, key)
+		close(unlocked)
+	}, nil
 }

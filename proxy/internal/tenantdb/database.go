@@ -2,6 +2,7 @@ package tenantdb
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"math"
 	"os"
@@ -48,6 +49,7 @@ type Database struct {
 	tasks          sync.WaitGroup // those two loops
 	closeOnce      sync.Once
 	closeErr       error
+	awaitAudit     func() // set by discard; see [Manager.dispose]
 
 	mu            sync.Mutex
 	storedState   local.State // the state of the copy up to which every commit is in the store
@@ -71,6 +73,7 @@ func newDatabase(m *Manager, held *holder.Lease) *Database {
 		nextUpload:     newUpload(),
 		uploadDue:      make(chan struct{}, 1),
 		maintenanceDue: make(chan struct{}, 1),
+		awaitAudit:     func() {},
 	}
 }
 
@@ -127,7 +130,7 @@ func (d *Database) NoteWrite() {
 }
 
 // Close waits for a write transaction in progress until ctx ends, and stores the remaining commits. It then makes
-// the application's connections fail, and deletes the local copy. It is idempotent.
+// the application's connections fail, and deletes the local copy; see vanished.go. It is idempotent.
 //
 // Before [Database.Accept], it stores nothing. Otherwise it logs and returns [ErrNotStored] if it has discarded
 // commits. No [Barrier] has passed for those.
@@ -143,6 +146,7 @@ func (d *Database) close(ctx context.Context) error {
 	defer m.remove(d)
 	// Forgetting a key erases its objects, but an upload in progress can arrive afterward. So erase them again.
 	defer m.forgotten.eraseIfForgotten(d.lease.Key(), d.lease.Epoch())
+	defer func() { d.awaitAudit() }()
 
 	if d.usable.Err() != nil || !d.isStoring() {
 		d.discard()
@@ -188,10 +192,16 @@ func (d *Database) storeAndDiscard(ctx context.Context) error {
 func (d *Database) discard() {
 	d.fail(errClosed)
 	d.tasks.Wait()
-	if context.Cause(d.usable) == errClosed { // after a failure, the files may be damaged or erased
-		d.manager.keepFiles(d.lease.Key(), d.copy.Dir, d.chain)
-	}
-	if err := d.copy.Close(); err != nil {
+	files, takeErr := d.manager.takeFiles(d.copy.Dir, d.chain)
+	if err := errors.Join(takeErr, d.copy.Close()); err != nil {
 		d.log.Error("cannot discard the local copy", "error", err)
+	}
+	switch cause := context.Cause(d.usable); {
+	case len(files.chain) == 0 || cause == errForgotten:
+		files.remove()
+	case cause == errClosed:
+		d.awaitAudit = d.manager.dispose(d.tenant, files, func(c cached) { d.manager.keepIfLarge(d.lease.Key(), c) })
+	default: // the files may be damaged, or fill the disk
+		d.manager.dispose(d.tenant, files, cached.remove)
 	}
 }

@@ -16,7 +16,7 @@
 // Five rules keep every acknowledged write, and keep such late uploads out. The models in docs/spec show that each is
 // necessary.
 //
-//  1. An owner writes only under its own epoch, so it cannot overwrite the uploads of the next owner.
+//  1. An owner creates objects only under its own epoch, so it cannot overwrite the uploads of the next owner.
 //  2. Before an owner serves, it stores a marker for the version that it has restored. In the example, the marker of
 //     epoch 8 tells epoch 9 to ignore version 6. A tenant without objects needs none until its first commit.
 //  3. A response waits until its commits are uploaded (see [Barrier]), and the lease is checked after that. So no
@@ -35,6 +35,8 @@
 //	barrier.go        waiting for them
 //	maintenance.go    merging its uploads, and deleting the objects that are no longer needed
 //	cache.go          keeping and prefetching stored files
+//	standby.go        prefetching the only key of a service all the time
+//	vanished.go       uploading files again that the store has lost
 //	cleanup.go        deleting unneeded objects of tenants that are idle or not open
 //	erase.go          erasing a tenant's data when its key is "forgotten"
 //	tenant.go         reading and writing a tenant's objects

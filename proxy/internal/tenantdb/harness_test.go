@@ -103,7 +103,8 @@ func (s *service) bind(store *Store) error { return store.Bind(s.t.Context(), s.
 type replica struct {
 	*service
 	*Manager
-	objects *observedStore
+	objects    *observedStore
+	closeError string // that Close is expected to return
 }
 
 // replica starts a replica of the service. Each of changes, such as withoutHistory, adjusts its configuration.
@@ -122,8 +123,13 @@ func (s *service) replica(changes ...func(*Config)) *replica {
 	}
 	m, err := NewManager(config)
 	require.NoError(s.t, err)
-	s.t.Cleanup(func() { require.NoError(s.t, m.Close()) })
-	return &replica{s, m, observed}
+	r := &replica{service: s, Manager: m, objects: observed}
+	s.t.Cleanup(func() {
+		if r.closeError == "" {
+			require.NoError(s.t, m.Close())
+		}
+	})
+	return r
 }
 
 func withoutHistory(c *Config) { c.Retention = 0 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -33,9 +34,17 @@ func (d *Database) maintenanceLoop() {
 	report := func(err error) { d.reportFailure(err, &warnings) }
 	ctx := objects.WithRetryObserver(d.manager.withRetryLimit(d.usable), report)
 	var paused <-chan time.Time // until the next deletion
+	// The jitter spreads the audits of tenants that have started together.
+	nextAudit := time.After(auditInterval - rand.N(auditInterval/2))
 	for {
 		select {
 		case <-d.maintenanceDue:
+		case <-nextAudit:
+			nextAudit = time.After(auditInterval)
+			if err := d.audit(ctx); err != nil {
+				report(err)
+				nextAudit = time.After(warningInterval)
+			}
 		case <-paused:
 			paused = nil
 		case <-d.usable.Done():

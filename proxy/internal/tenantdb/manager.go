@@ -12,6 +12,7 @@ import (
 	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/semaphore"
@@ -55,12 +56,17 @@ type Manager struct {
 	config           Config
 	workspace        *local.Workspace    // the directory with the local copies
 	opening, closing *semaphore.Weighted // see maxTransitions
+	auditing         *semaphore.Weighted // see maxAudits
+	disposals        disposals
 	processors       local.Processors
 	forgotten        forgotten // the tenants whose data must be erased
 	cache            *cache
 	running          context.Context // see [Manager.Context]
 	stop             context.CancelCauseFunc
 	tasks            sync.WaitGroup
+
+	standby      atomic.Bool // [Manager.Standby] was called
+	standbyFails atomic.Bool // its latest refresh has failed
 
 	misfits   misfits
 	scratch   []byte        // what CheckDisk writes
@@ -105,6 +111,7 @@ func NewManager(c Config) (*Manager, error) {
 		open:       map[string]*Database{},
 		opening:    semaphore.NewWeighted(maxTransitions),
 		closing:    semaphore.NewWeighted(maxTransitions),
+		auditing:   semaphore.NewWeighted(maxAudits),
 		forgotten:  forgotten{floors: map[string]uint64{}, wake: make(chan struct{}, 1)},
 		misfits:    misfits{byKey: map[string]misfit{}},
 		scratch:    make([]byte, diskCheckBytes),
@@ -112,7 +119,8 @@ func NewManager(c Config) (*Manager, error) {
 		checked:    make(chan struct{}, 1),
 	}
 	m.untilAbandon, m.abandon = context.WithCancelCause(ctx)
-	m.tasks.Go(func() { repeatCheck(ctx, c.Store.checkManifest) })
+	m.disposals.listing, m.disposals.stopListing = context.WithCancelCause(context.Background())
+	m.tasks.Go(func() { repeatCheck(ctx, m.checkManifest) })
 	m.tasks.Go(func() { repeatCheck(ctx, c.Store.checkRecord) })
 	m.tasks.Go(func() { m.removeCheckLoop(ctx) })
 	m.tasks.Go(func() { m.pollLoop(ctx) })    // uploads the commits that no response waits for
@@ -196,7 +204,8 @@ func (m *Manager) Flush(ctx context.Context) error {
 	return nil
 }
 
-// Close closes the databases that are still open, without waiting for transactions, and deletes all local files.
+// Close closes the databases that are still open, without waiting for transactions, and deletes the local files.
+// It fails if it has had to keep some, because the store may lack them.
 func (m *Manager) Close() error {
 	canceled, cancel := context.WithCancel(context.Background())
 	cancel()
@@ -209,7 +218,7 @@ func (m *Manager) Close() error {
 	m.stop(errClosed)
 	m.mu.Unlock()
 	m.tasks.Wait()
-	return m.workspace.Close()
+	return errors.Join(m.disposals.wait(), m.workspace.Close())
 }
 
 // await reports whether c was ready before ctx ended.

@@ -7,7 +7,7 @@ import (
 
 // Metrics describes all databases of a process together.
 type Metrics struct {
-	databases                       prometheus.Gauge
+	databases, standbyFailing       prometheus.Gauge
 	waits, restores                 prometheus.Histogram
 	uploadFailures, restoreFailures prometheus.Counter
 	unused                          prometheus.Counter
@@ -21,6 +21,10 @@ func NewMetrics(r prometheus.Registerer) *Metrics {
 		databases: factory.NewGauge(prometheus.GaugeOpts{
 			Name: "leasenode_proxy_sqlite_databases",
 			Help: "Databases that are open.",
+		}),
+		standbyFailing: factory.NewGauge(prometheus.GaugeOpts{
+			Name: "leasenode_proxy_sqlite_standby_failing",
+			Help: "1 while a standby cannot keep its copy of the database current, else 0.",
 		}),
 		waits: factory.NewHistogram(prometheus.HistogramOpts{
 			Name:    "leasenode_proxy_sqlite_wait_seconds",

@@ -73,6 +73,11 @@ func (m *Manager) restoreAndStart(ctx context.Context, d *Database, a acceptance
 		_ = former.Close(ctx)
 	}
 
+	unlock, err := m.cache.lock(ctx, held.Key())
+	if err != nil {
+		return err
+	}
+	context.AfterFunc(ctx, unlock) // when Open returns, even if it leaves this call behind
 	if err := m.restore(ctx, d, a); err != nil {
 		if ctx.Err() == nil {
 			m.config.Metrics.restoreFailures.Inc()
@@ -105,7 +110,6 @@ func (m *Manager) restore(ctx context.Context, d *Database, a acceptance) error 
 	if err := cmp.Or(context.Cause(m.running), m.checkRoom(held.Key())); err != nil {
 		return err
 	}
-	m.cache.awaitPrefetch(ctx, held.Key())
 	if err := m.opening.Acquire(ctx, 1); err != nil {
 		return err
 	}
@@ -118,10 +122,11 @@ func (m *Manager) restore(ctx context.Context, d *Database, a acceptance) error 
 	}
 	entry := m.cache.take(held.Key())
 	if len(entry.chain) > 0 {
-		d.log.Debug("found the database in the cache", "bytes", entry.bytes, "prefetched", !entry.restored.IsZero())
+		d.log.Debug("found the database in the cache", "version", entry.restored.Version)
 	}
-	r := restorer{tenant: d.tenant, dir: dir, present: entry.moveTo(dir)}
-	download := func() error { return d.download(ctx, &r, a) }
+	entry.moveTo(dir)
+	r := restorer{tenant: d.tenant, dir: dir, present: entry.restored}
+	download := func() error { return d.download(ctx, &r, a, entry.chain) }
 	err = withRelisting(download)
 	if IsDiskFull(err) && m.emptyCache() {
 		err = withRelisting(download)
@@ -129,6 +134,11 @@ func (m *Manager) restore(ctx context.Context, d *Database, a acceptance) error 
 	// If the lease was lost, the next owner may have deleted files that this restore needed. That looks like
 	// corruption, so report the lost lease instead.
 	if err := cmp.Or(held.Check(), err); err != nil {
+		if files, takeErr := m.takeFiles(dir, entry.chain); takeErr == nil && !IsDiskFull(err) {
+			m.keepIfLarge(held.Key(), files) // for the next attempt
+		} else {
+			files.remove()
+		}
 		return errors.Join(err, dir.Remove())
 	}
 	for _, corrupt := range r.corrupt {
@@ -152,7 +162,7 @@ const maxEarlyMarkers = 4 * minGarbageMarkers
 
 // download lists the tenant's objects, and restores the head. To save a round trip, it marks that version meanwhile if
 // the tenant is already accepted.
-func (d *Database) download(ctx context.Context, r *restorer, a acceptance) (err error) {
+func (d *Database) download(ctx context.Context, r *restorer, a acceptance, cachedFiles []catalog.File) (err error) {
 	if d.objects.Epoch() == d.epoch() { // an earlier call has marked the head, which therefore stays the same
 		l, err := d.tenant.list(ctx, d.tenant.store.epoch(d.lease.ForgottenAtEpoch()))
 		if err != nil {
@@ -173,7 +183,10 @@ func (d *Database) download(ctx context.Context, r *restorer, a acceptance) (err
 	head := listed.Head()
 	chain, err := listed.Chain(head)
 	if err != nil {
-		return gapError{err}
+		if err := d.fillGap(ctx, r.dir, cachedFiles); err != nil {
+			d.log.Error("cannot upload a vanished object from the cache", "error", err)
+		}
+		return gapError{err} // so list again
 	}
 	if catalog.Bytes(chain) > minCachedBytes {
 		d.manager.trimCache(restoreGrowth * catalog.Bytes(chain))

@@ -55,7 +55,7 @@ func TestAbsentTenantIsNotServedEmpty(t *testing.T) {
 	dir := filepath.Join(r.dir, o.tenant.dir)
 	for range 2 {
 		require.NoError(t, os.Rename(dir, dir+"x"))
-		require.ErrorIs(t, r.startError(acme), ErrCorrupt)
+		require.ErrorIs(t, r.service.replica().startError(acme), ErrCorrupt)
 		require.NoError(t, os.Rename(dir+"x", dir))
 		require.NoError(t, os.RemoveAll(filepath.Join(r.dir, indexDir)))
 		require.Equal(t, "a", r.start(acme).notes())

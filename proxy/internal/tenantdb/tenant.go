@@ -170,7 +170,7 @@ func (t tenant) fetch(ctx context.Context, f catalog.File, part objects.Range, s
 type restorer struct {
 	tenant
 	dir     local.Dir
-	present catalog.Version // that the directory's database has
+	present local.Sealed // the directory's database
 	corrupt []*local.CorruptError
 }
 
@@ -192,8 +192,10 @@ func (r *restorer) restore(ctx context.Context, c catalog.Catalog, v catalog.Ver
 		if err != nil {
 			return nil, corruptError{r.corrupt[0]}
 		}
-		restoration := local.Restoration{Chain: chain, Fetch: r.fetch, Present: r.present}
-		r.present = catalog.Version{}
+		restoration := local.Restoration{Chain: chain, Fetch: r.fetch}
+		if c.Descends(v, r.present.Version) {
+			restoration.Present = r.present
+		}
 		err = r.dir.Restore(ctx, restoration)
 		corrupt, isCorrupt := errors.AsType[*local.CorruptError](err)
 		if !isCorrupt {

@@ -48,6 +48,12 @@ func (c Catalog) ancestors(v Version) (lineage, []link) {
 	return l, proof
 }
 
+// Descends reports whether v is known to be ancestor, or a descendant of it.
+func (c Catalog) Descends(v, ancestor Version) bool {
+	l, _ := c.ancestors(v)
+	return l.includes(ancestor)
+}
+
 // History returns the head and its ancestors, as far as they can be restored, oldest first. Each version is represented
 // by the last file of its chain.
 func (c Catalog) History() []File {

@@ -119,6 +119,20 @@ func (d Dir) Merge(ctx context.Context, files []catalog.File) (catalog.File, err
 	return merged, err
 }
 
+// OpenVerified opens a file at [Dir.FilePath], after it has verified its checksum.
+func (d Dir) OpenVerified(ctx context.Context, f catalog.File) (*os.File, error) {
+	file, err := os.Open(d.FilePath(f))
+	if err != nil {
+		return nil, err
+	}
+	turns := beginTurns(ctx)
+	defer turns.end()
+	if err := compact(ctx, io.Discard, []io.Reader{bufio.NewReader(turnReader{file, turns})}); err != nil {
+		return nil, errors.Join(fmt.Errorf("verify %s: %w", file.Name(), err), file.Close())
+	}
+	return file, nil
+}
+
 // compact writes one LTX file with the latest version of each page in the inputs.
 func compact(ctx context.Context, output io.Writer, inputs []io.Reader) (err error) {
 	defer func() {

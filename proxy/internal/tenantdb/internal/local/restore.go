@@ -4,13 +4,16 @@ import (
 	"bufio"
 	"cmp"
 	"context"
+	"crypto/rand"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/superfly/ltx"
 	"golang.org/x/sync/semaphore"
@@ -34,15 +37,16 @@ type Fetcher func(ctx context.Context, f catalog.File, part objects.Range, save 
 type Restoration struct {
 	Chain []catalog.File
 	Fetch Fetcher
-	// Present is the version that the directory's database has from an earlier restore, or zero.
-	Present catalog.Version
+	// Present is the directory's database from an earlier restore, or zero. The chain must lead to its version, or to a
+	// descendant of that.
+	Present Sealed
 }
 
 // Restore writes the database of a chain to the directory, and leaves the chain's files at [Dir.FilePath]. It downloads
 // only the files that are not there yet, and decodes them as they arrive.
 //
-// The error is a [*CorruptError], or comes from Fetch or from the local disk. The directory then has no database, but
-// keeps the files that were found intact.
+// The error is a [*CorruptError], or comes from Fetch or from the local disk. The directory then keeps the files that
+// were found intact. Its database is either unchanged, or deleted.
 func (d Dir) Restore(ctx context.Context, r Restoration) error {
 	for {
 		var missing []catalog.File
@@ -55,7 +59,6 @@ func (d Dir) Restore(ctx context.Context, r Restoration) error {
 		if err == nil {
 			return d.keepOnly(r.Chain)
 		}
-		_ = os.Remove(d.Path())
 
 		corrupt, isCorrupt := errors.AsType[*CorruptError](err)
 		if !isCorrupt || slices.Contains(missing, corrupt.File) {
@@ -64,19 +67,53 @@ func (d Dir) Restore(ctx context.Context, r Restoration) error {
 		if err := os.Remove(d.FilePath(corrupt.File)); err != nil { // the stored file may be intact
 			return err
 		}
-		r.Present = catalog.Version{}
 	}
+}
+
+// Rescue moves the directory into a new one in parent, and restores the database there from the files that it has.
+// It returns the database or, after an error, the directory with the files.
+func (d Dir) Rescue(parent string, chain []catalog.File) (path string, err error) {
+	kept := Dir(filepath.Join(parent, "leasenode-kept-"+rand.Text()[:12]))
+	if err := os.Rename(string(d), string(kept)); err != nil {
+		return string(d), err
+	}
+	lost := func(_ context.Context, f catalog.File, _ objects.Range, _ func([]byte) error) error {
+		return fmt.Errorf("%s is missing or corrupt", FileName(f))
+	}
+	if err := kept.Restore(context.Background(), Restoration{Chain: chain, Fetch: lost}); err != nil {
+		return string(kept), err
+	}
+	return kept.Path(), nil // the files stay too, because they can be put back into the store
+}
+
+// Sealed is a restored database that no application has opened. The zero value is none.
+type Sealed struct {
+	Version catalog.Version
+	info    os.FileInfo
+}
+
+// Seal records that the directory's database has version v, so that a later change to the file is noticed.
+func (d Dir) Seal(v catalog.Version) Sealed {
+	// Modification times are coarse, so a write just after the restore might otherwise leave this one as it is.
+	if err := os.Chtimes(d.Path(), time.Time{}, time.Now().Add(-time.Minute)); err != nil {
+		return Sealed{}
+	}
+	info, _ := os.Stat(d.Path())
+	return Sealed{v, info}
+}
+
+func (s Sealed) isIntact(d Dir) bool {
+	now, err := os.Stat(d.Path())
+	return err == nil && os.SameFile(s.info, now) && !hasChanged(s.info, now)
 }
 
 // applied returns how many files of the chain the database already has.
 //
 // A file has the latest content of each page that its uploads have changed, so it also applies to a version in the
-// middle of those. The chain's first file of an epoch has all earlier uploads of that epoch.
+// middle of those.
 func (r Restoration) applied(missing []catalog.File) int {
-	n := slices.IndexFunc(r.Chain, func(f catalog.File) bool {
-		return f.Version.Epoch == r.Present.Epoch && f.Version.TXID >= r.Present.TXID
-	})
-	if n >= 0 && r.Chain[n].Version == r.Present {
+	n := slices.IndexFunc(r.Chain, func(f catalog.File) bool { return f.Version.Compare(r.Present.Version) >= 0 })
+	if n >= 0 && r.Chain[n].Version == r.Present.Version {
 		n++
 	}
 	if len(missing) > 0 {
@@ -85,20 +122,32 @@ func (r Restoration) applied(missing []catalog.File) int {
 	return max(0, n)
 }
 
-func (d Dir) restore(ctx context.Context, r Restoration, missing []catalog.File) error {
+func (d Dir) restore(ctx context.Context, r Restoration, missing []catalog.File) (err error) {
+	downloads := d.download(ctx, missing, r.Fetch)
+	defer downloads.stop()
 	unapplied := r.Chain[r.applied(missing):]
+	if len(unapplied) < len(r.Chain) { // download first, so that a failure does not cost the whole database
+		if err := downloads.await(ctx); err != nil {
+			return err
+		}
+	}
 	flags := os.O_WRONLY
-	if len(unapplied) == len(r.Chain) {
+	if len(unapplied) == len(r.Chain) || !r.Present.isIntact(d) {
+		unapplied = r.Chain
 		flags |= os.O_CREATE | os.O_TRUNC
 	}
+
+	defer func() {
+		if err != nil {
+			_ = os.Remove(d.Path())
+		}
+	}()
 	database, err := os.OpenFile(d.Path(), flags, 0o644)
 	if err != nil {
 		return err
 	}
 	defer database.Close()
 
-	downloads := d.download(ctx, missing, r.Fetch)
-	defer downloads.stop()
 	turns := beginTurns(ctx)
 	defer turns.end()
 	for _, f := range unapplied {
@@ -161,6 +210,27 @@ func (d Dir) download(ctx context.Context, files []catalog.File, fetch Fetcher) 
 		}
 	})
 	return all
+}
+
+// await waits until all files are complete, or one has failed.
+func (all *downloads) await(ctx context.Context) error {
+	for _, parts := range all.parts {
+		for _, p := range parts {
+			if err := p.await(ctx); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (p *part) await(ctx context.Context) error {
+	select {
+	case <-p.done:
+		return p.err
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
 }
 
 // stop ends the downloads, and deletes the files that may be incomplete.
@@ -235,12 +305,7 @@ func (a *arrivingFile) await(p *part) error {
 	default:
 	}
 	a.turns.yield()
-	select {
-	case <-p.done:
-		return p.err
-	case <-a.ctx.Done():
-		return context.Cause(a.ctx)
-	}
+	return p.await(a.ctx)
 }
 
 func (a *arrivingFile) close() { _ = a.file.Close() }
