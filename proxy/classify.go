@@ -44,6 +44,8 @@ var failureRules = []failureRule{
 	{"database_corrupt", is(tenantdb.ErrCorrupt), unavailable(tenantdb.ErrCorrupt.Error())},
 	{"database_unavailable", is(tenantdb.ErrLaterEpoch), unavailable(tenantdb.ErrLaterEpoch.Error())},
 	{"database_unavailable", is(tenantdb.ErrMissingStore), unavailable(tenantdb.ErrMissingStore.Error())},
+	{"database_unavailable", is(tenantdb.ErrNotALink), unavailable(tenantdb.ErrNotALink.Error())},
+	{"database_unavailable", is(tenantdb.ErrLinkReplaced), unavailable(tenantdb.ErrLinkReplaced.Error())},
 	{"database_unavailable", is(errNoDatabase), unavailable(errNoDatabase.Error() + seeLog)},
 	{"start_failed", is(errStartFailed), describeStart},
 	{"starting", hasType[startError], describeStart},

@@ -87,6 +87,9 @@ type Config struct {
 
 	// SQLite is the directory or S3 URL that stores a database for each key. Empty means no databases.
 	SQLite string
+	// SQLiteLink is a path that becomes a symbolic link to the database before each run of a leader's command. It is
+	// optional. A relative path begins at the working directory.
+	SQLiteLink string
 	// SQLiteRetention is how long older versions of a database can be exported.
 	SQLiteRetention time.Duration
 	// SQLiteTimeout is how long a response or a move waits for commits to be stored. It must be positive.
@@ -228,6 +231,9 @@ func (c *Config) validate(rules *keys.Rules) error {
 	require(c.Health == "" || isPath(c.Health), "health", c.Health, "a path such as /healthz")
 	require(!c.leaderOnly || len(c.Keyless) == 0, "keyless", strings.Join(c.Keyless, " "),
 		"omitted, because with --key main and no --callback, only the leader runs the command")
+	leaderHasDatabase := c.leaderOnly && c.SQLite != ""
+	require(c.SQLiteLink == "" || leaderHasDatabase, "sqlite-link", c.SQLiteLink,
+		"omitted, unless there are --sqlite, --key main and a command, and no --callback")
 	if rules.Secret() {
 		require(c.SQLite == "", "sqlite", c.SQLite,
 			"omitted with {secret}, because a database outlasts a session and needs a name; use {key} for tenants")

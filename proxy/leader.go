@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -40,6 +41,11 @@ var (
 // startCommand begins the run of a grant, and waits without a limit until its start is complete. After an error, the run
 // is over.
 func (p *proxy) startCommand(_ context.Context, l *holder.Lease, t *tenant) (err error) {
+	if p.SQLiteLink != "" {
+		if err := t.database.Link(p.SQLiteLink); err != nil {
+			return cmp.Or(p.interruption(l), fmt.Errorf("%w: %w", errNoDatabase, err))
+		}
+	}
 	t.run, err = p.startApplication(Grant{Lease: l, Margin: p.margin(), Database: t.header.Get(databaseHeader)})
 	if err != nil {
 		return failedStart(hintPortTaken, err)
@@ -75,11 +81,8 @@ func (p *proxy) awaitStart(l *holder.Lease, t *tenant) error {
 		}
 	}
 
-	if p.staying.Err() != nil {
-		return errLeaving
-	}
-	if err := l.Check(); err != nil {
-		return fmt.Errorf("%w: %w", errInterrupted, err)
+	if err := p.interruption(l); err != nil {
+		return err
 	}
 	if err := context.Cause(t.databaseFailure()); err != nil {
 		return fmt.Errorf("%w: %w", errNoDatabase, err)
@@ -91,6 +94,17 @@ func (p *proxy) awaitStart(l *holder.Lease, t *tenant) error {
 		return failedStart(hintEnded+hintDatabase, nil)
 	}
 	return failedStart(hintEnded, nil)
+}
+
+// interruption returns [errInterrupted] if the start for l has lost its purpose.
+func (p *proxy) interruption(l *holder.Lease) error {
+	if p.staying.Err() != nil {
+		return errLeaving
+	}
+	if err := l.Check(); err != nil {
+		return fmt.Errorf("%w: %w", errInterrupted, err)
+	}
+	return nil
 }
 
 // awaitDatabaseUse returns true when the application has opened the tenant's database, if there is one, or false when

@@ -130,6 +130,11 @@ func newProxy(cluster ondemand.Store, c *Config) (*proxy, error) {
 	if err := errors.Join(err, c.validate(rules)); err != nil {
 		return nil, err
 	}
+	if c.SQLiteLink != "" { // a standby would otherwise find out only when it has to lead
+		if err := tenantdb.CheckLink(c.SQLiteLink); err != nil {
+			return nil, err
+		}
+	}
 
 	c.system = cmp.Or(c.system, newSystem())
 	p := &proxy{Config: c, cluster: cluster, rules: rules, state: newState(c)}

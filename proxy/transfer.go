@@ -44,3 +44,9 @@ func WithTransferObserver(ctx context.Context, observer func(bytes int64)) conte
 func NewSnapshot(ctx context.Context, path string) (*Snapshot, error) {
 	return tenantdb.NewSnapshot(ctx, path)
 }
+
+// ErrLinkReplaced means that the link to a database was replaced, so that nothing more is stored.
+var ErrLinkReplaced = tenantdb.ErrLinkReplaced
+
+// CheckLink returns an error unless path can become a link to a database, as for [Config.SQLiteLink].
+func CheckLink(path string) error { return tenantdb.CheckLink(path) }

@@ -23,7 +23,7 @@ func (a *app) databaseExecCommand() *cobra.Command {
 		Short: "Run a command on a tenant's database",
 		Long: `Run a console, a management command or a migration on an existing tenant. COMMAND receives
 the path of its database in LEASENODE_DATABASE, and LEASENODE_KEY and LEASENODE_EPOCH as in
-the headers of a request.
+the headers of a request. If it has a fixed path instead, name that in --sqlite-link.
 
 The tenant is taken from its owner, as for an import. Its requests wait, and then get 503.
 If another command has the tenant, this one waits for it, up to --timeout plus the rest of
@@ -37,6 +37,8 @@ The terminal, signals and the exit code are passed on as by "leasenode lock".`,
   leasenode database exec notes/acme --sqlite s3://bucket/notes -- python manage.py migrate`,
 	}
 	url := storeFlag(cmd)
+	link := cmd.Flags().String("sqlite-link", "",
+		"make this path a symbolic link to the database, for a COMMAND that has a fixed path")
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		if cmd.ArgsLenAtDash() != 1 || len(args) < 2 {
 			return usagef("database exec requires SERVICE/KEY -- COMMAND [ARG...]")
@@ -44,6 +46,11 @@ The terminal, signals and the exit code are passed on as by "leasenode lock".`,
 		key, command := args[0], args[1:]
 		if err := supervisor.CheckExecutable(command[0]); err != nil {
 			return a.commandExit(err)
+		}
+		if *link != "" { // before the tenant is taken from its owner
+			if err := proxy.CheckLink(*link); err != nil {
+				return err
+			}
 		}
 		a.queueDiagnostics(a.printDropped) // a stalled terminal must not keep the tenant
 		store, err := openStoreOf(ctx, *url, key)
@@ -62,7 +69,7 @@ The terminal, signals and the exit code are passed on as by "leasenode lock".`,
 				return err
 			}
 			return a.takeOver(ctx, c, key, func(l *holder.Lease) error {
-				return a.editDatabase(ctx, store, l, a.execCommand(l, command))
+				return a.editDatabase(ctx, store, l, execution{a.execCommand(l, command), *link})
 			})
 		}))
 	})
@@ -85,8 +92,14 @@ func (a *app) execCommand(l *holder.Lease, args []string) supervisor.Command {
 	}
 }
 
+// execution is the command of "database exec".
+type execution struct {
+	supervisor.Command
+	link string // where it expects the database, or empty
+}
+
 // editDatabase runs command on the database of l, and stores its changes if it succeeds.
-func (a *app) editDatabase(ctx context.Context, store *proxy.Store, l *holder.Lease, command supervisor.Command) error {
+func (a *app) editDatabase(ctx context.Context, store *proxy.Store, l *holder.Lease, command execution) error {
 	restoring, finish := a.showProgress(ctx, "restoring")
 	edit, err := store.BeginEdit(restoring, l)
 	finish()
@@ -94,6 +107,11 @@ func (a *app) editDatabase(ctx context.Context, store *proxy.Store, l *holder.Le
 		return err
 	}
 	defer edit.Close()
+	if command.link != "" {
+		if err := edit.Link(command.link); err != nil {
+			return err
+		}
+	}
 	command.Env = append(command.Env, envName("database")+"="+edit.Path())
 	if a.onTerminal() {
 		command.Print("%s is unavailable until the command exits; its changes are stored only then, and only if it exits with 0",
@@ -131,6 +149,9 @@ func (a *app) editDatabase(ctx context.Context, store *proxy.Store, l *holder.Le
 		if caught := stopWatching(); caught != 0 && err != nil {
 			err = fmt.Errorf("the upload was ended by a signal (%v): %w", caught, err)
 		}
+	}
+	if errors.Is(err, proxy.ErrLinkReplaced) { // the local copy is not the command's result, so it is no use to keep it
+		return fmt.Errorf("none of the command's changes to %s are stored: %w", l.Key(), err)
 	}
 	if err != nil {
 		path, keepErr := edit.Keep()

@@ -26,18 +26,18 @@ type editor struct {
 	exitFile string
 }
 
-func (s *notesService) launchExec(key, script string) *program {
-	return launch(s.t, "database", "exec", "tenants/"+key, "--sqlite", s.store, "--endpoints", s.cluster.Endpoints()[0],
-		"--", "sh", "-c", script)
+func (s *notesService) launchExec(key, script string, flags ...string) *program {
+	args := []string{"database", "exec", "tenants/" + key, "--sqlite", s.store, "--endpoints", s.cluster.Endpoints()[0]}
+	return launch(s.t, append(append(args, flags...), "--", "sh", "-c", script)...)
 }
 
 func (s *notesService) exec(key, script string) outcome { return s.launchExec(key, script).finish(s.t) }
 
-func (s *notesService) edit(key string) *editor {
+func (s *notesService) edit(key string, flags ...string) *editor {
 	e := &editor{notes: new(notesProxy), exitFile: filepath.Join(s.t.TempDir(), "exit")}
 	require.NoError(s.t, syscall.Mkfifo(e.exitFile, 0o600))
 	e.program = s.launchExec(key, `trap 'trap "" TERM; exit 0' TERM; echo "$LEASENODE_KEY $LEASENODE_DATABASE"; `+
-		`read code <`+e.exitFile+`; exit $code`)
+		`read code <`+e.exitFile+`; exit $code`, flags...)
 	polltest.Eventually(s.t, waitTimeout, "the command runs", func() bool { return strings.Contains(e.stdout.String(), "\n") })
 	fields := strings.Fields(e.stdout.String())
 	require.Equal(s.t, key, fields[0])
@@ -252,4 +252,27 @@ func TestListAndExecKnowOnlyTheTenantsThatExist(t *testing.T) {
 	result = s.run("database", "list", "tenants", "--sqlite", s.store)
 	require.Equal(t, exitFailed, result.code)
 	require.Contains(t, result.stderr, "the list is incomplete")
+}
+
+func TestExecStoresNothingIfItsLinkIsReplaced(t *testing.T) {
+	s := newNotesService(t)
+	p := s.startProxy()
+	require.Equal(t, "200 a", p.note("a"))
+	link := filepath.Join(t.TempDir(), "app.db")
+	e := s.edit("k", "--sqlite-link", link)
+	e.notes.database.Store(link)
+	require.Equal(t, "ab", e.notes.add("b"))
+	require.Equal(t, exitOK, e.exit(t, "0").code)
+
+	e = s.edit("k", "--sqlite-link", link)
+	require.Equal(t, "abx", e.notes.add("x"))
+	require.NoError(t, errors.Join(os.Remove(link), os.WriteFile(link, nil, 0o600)))
+	result := e.exit(t, "0")
+	require.NotEqual(t, exitOK, result.code)
+	require.Regexp(t, "none of the command's changes.*--sqlite-link was replaced", result.stderr)
+	require.Equal(t, "200 ab", p.awaitNotes())
+
+	result = s.launchExec("k", "echo ran", "--sqlite-link", link).finish(t)
+	require.Contains(t, result.stderr, "leasenode database import")
+	require.Empty(t, result.stdout)
 }

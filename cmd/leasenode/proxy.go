@@ -52,8 +52,9 @@ has stopped, so its keys must expire.
 
 With --key main and no --callback, COMMAND runs only while its replica leads, as under "lock".
 It also gets LEASENODE_EPOCH and, with --sqlite, LEASENODE_DATABASE, which it must open as
-it starts. If it exits, hangs or is fenced, it starts again, here or on a standby. To stop it,
-the proxy sends SIGTERM, and SIGKILL after --drain-timeout. See docs/guides/proxy.md.
+it starts. If it has a fixed path instead, name that in --sqlite-link. If it exits, hangs or
+is fenced, it starts again, here or on a standby. To stop it, the proxy sends SIGTERM, and
+SIGKILL after --drain-timeout. See docs/guides/proxy.md.
 
 On SIGTERM or SIGINT, the proxy fails /readyz, serves for --shutdown-delay, hands over the
 keys, sends COMMAND SIGTERM, and waits for it to exit. A second signal abandons all that.
@@ -131,6 +132,8 @@ func defineProxyFlags(flags *pflag.FlagSet, c *proxy.Config) {
 
 	flags.StringVar(&c.SQLite, "sqlite", "",
 		"give each key a SQLite database, stored in this directory or s3://BUCKET/PREFIX, which all replicas share")
+	flags.StringVar(&c.SQLiteLink, "sqlite-link", "",
+		"make this path a symbolic link to the database, for a leader's COMMAND that has a fixed path")
 	flags.DurationVar(&c.SQLiteRetention, "sqlite-retention", c.SQLiteRetention,
 		"how long earlier versions of a database can be exported")
 	flags.DurationVar(&c.SQLiteTimeout, "sqlite-timeout", c.SQLiteTimeout,

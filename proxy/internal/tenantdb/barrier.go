@@ -1,6 +1,7 @@
 package tenantdb
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -20,7 +21,7 @@ type Barrier struct {
 func (d *Database) Barrier() Barrier {
 	// If something has replaced the database's files, commits would go unnoticed. d.fail cancels the context
 	// d.usable, so that requestUpload returns an upload that never completes.
-	err := d.copy.Verify()
+	err := cmp.Or(d.copy.Verify(), d.link.verify())
 	if err == nil && !d.copy.Used() {
 		err = d.copy.RejectSiblings()
 	}

@@ -27,6 +27,7 @@ type Database struct {
 	tenant  tenant
 	lease   *holder.Lease
 	copy    *local.Copy
+	link    link // constant from the acceptance on
 	log     *slog.Logger
 	// attachedEarly means that the copy is attached before the application gets it, instead of at its acceptance.
 	attachedEarly bool

@@ -21,6 +21,7 @@ type Edit struct {
 	held      *holder.Lease
 	workspace *local.Workspace
 	copy      *local.Copy
+	link      link
 	chain     []catalog.File
 }
 
@@ -80,7 +81,7 @@ func (e *Edit) Run(ctx context.Context, command func() error) error {
 // Store stores the commits so far in one upload, and reports whether there were any. It may be called only once. After
 // [lease.ErrOutcomeUnknown], the tenant may have them all.
 func (e *Edit) Store(ctx context.Context) (changed bool, err error) {
-	if err := e.copy.Verify(); err != nil {
+	if err := cmp.Or(e.copy.Verify(), e.link.verify()); err != nil {
 		return false, err
 	}
 	f, changed, err := e.copy.Capture(ctx)

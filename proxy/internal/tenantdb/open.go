@@ -256,6 +256,9 @@ func (d *Database) run() {
 // prepareToStore marks the version that was restored, so that later owners ignore any upload that the previous owner
 // completes too late. A tenant without objects needs no marker before its first upload; see [Database.storeFirstSnapshot].
 func (d *Database) prepareToStore() (err error) {
+	if err := d.link.verify(); err != nil {
+		return err
+	}
 	if !d.attachedEarly {
 		ctx, cancel := context.WithTimeout(d.usable, d.manager.config.Timeout)
 		defer cancel()

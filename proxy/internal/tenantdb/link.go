@@ -1,0 +1,92 @@
+package tenantdb
+
+import (
+	"cmp"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+
+	"github.com/leasenode/leasenode/holder"
+)
+
+// An application with a fixed path reaches its local copy through a symbolic link. SQLite resolves that before it names
+// the WAL and its index, so it ignores any such files beside the link.
+//
+// The link may be in a directory that all replicas share. So only the owner of the lease changes it, and nobody removes
+// it. A link that is left over leads nowhere, which also keeps the application from creating a database in its place.
+
+// The messages of these errors name the remedy, and contain no path.
+var (
+	// ErrNotALink means that the path for the link is taken by something that may have data.
+	ErrNotALink = errors.New(`a file is at the path of --sqlite-link; if it has the data that you need, ` +
+		`store it with "leasenode database import"; then move it away, with its -wal and -shm files`)
+	// ErrLinkReplaced means that the application may have written to another file than the local copy.
+	ErrLinkReplaced = errors.New("the link of --sqlite-link was replaced or removed, so writes to that path are not stored; " +
+		"the application must change its database only through SQLite")
+)
+
+// CheckLink returns the error that [Database.Link] would, but leaves path as it is.
+func CheckLink(path string) error {
+	draft, err := draftLink(path, os.DevNull)
+	if err != nil {
+		return err
+	}
+	return os.Remove(draft)
+}
+
+// draftLink creates a link to target beside path, unless it could not replace that.
+func draftLink(path, target string) (draft string, err error) {
+	if info, err := os.Lstat(path); err == nil && info.Mode().Type() != fs.ModeSymlink {
+		return "", fmt.Errorf("%s: %w", path, ErrNotALink)
+	}
+	draft = path + "." + rand.Text()[:8]
+	if err := os.Symlink(target, draft); err != nil {
+		return "", fmt.Errorf("--sqlite-link %s needs a directory that exists and is writable: %w", path, errors.Unwrap(err))
+	}
+	return draft, nil
+}
+
+// link is a symbolic link to a local copy. The zero value stands for none.
+type link struct{ path, target string }
+
+// create replaces any other link atomically. If this process is paused just after it has checked the lease, it may
+// replace the link of the next owner, who notices that in verify.
+func (l link) create(held *holder.Lease) error {
+	draft, err := draftLink(l.path, l.target)
+	if err != nil {
+		return err
+	}
+	defer os.Remove(draft)
+	if err := held.Check(); err != nil {
+		return err
+	}
+	return os.Rename(draft, l.path)
+}
+
+func (l link) verify() error {
+	if l.path == "" {
+		return nil
+	}
+	if target, err := os.Readlink(l.path); target != l.target {
+		return fmt.Errorf("%w: %w", ErrLinkReplaced, cmp.Or(err, fmt.Errorf("%s leads to %s", l.path, target)))
+	}
+	return nil
+}
+
+// Link makes path a symbolic link to the database, or returns [ErrNotALink]. It must precede [Database.Accept]. If the
+// link is replaced, that or the next [Barrier] fails the database.
+func (d *Database) Link(path string) error {
+	d.link = link{path: path, target: d.Path()}
+	return d.link.create(d.lease)
+}
+
+// VerifyLink returns [ErrLinkReplaced] if the link of [Database.Link] no longer leads to the database.
+func (d *Database) VerifyLink() error { return d.link.verify() }
+
+// Link is like [Database.Link]. If the link is replaced, [Edit.Store] stores nothing, and returns [ErrLinkReplaced].
+func (e *Edit) Link(path string) error {
+	e.link = link{path: path, target: e.Path()}
+	return e.link.create(e.held)
+}

@@ -1,0 +1,20 @@
+//go:build unix
+
+package tenantdb
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestLinkIsNotCreatedWithoutTheLease(t *testing.T) {
+	held := newService(t).acquire(acme)
+	require.NoError(t, held.Release(t.Context()))
+	dir := t.TempDir()
+	require.Error(t, link{path: filepath.Join(dir, "app.db"), target: "former"}.create(held))
+	entries, _ := os.ReadDir(dir)
+	require.Empty(t, entries)
+}
