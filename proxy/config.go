@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"net"
 	"net/url"
 	"os"
@@ -82,6 +83,9 @@ type Config struct {
 	// HangTimeout is how long the application may respond to nothing before it loses its keys and the
 	// command is killed. One that fails Health keeps its keys for as long. It must be at least 3 s.
 	HangTimeout time.Duration
+	// StartTimeout is how long the start of a leader's command may neither complete nor write to its database. Zero
+	// means no limit.
+	StartTimeout time.Duration
 	// ClientTimeout is how long a client may stall its upload or download. It must be at least 1 s.
 	ClientTimeout time.Duration
 
@@ -118,6 +122,7 @@ func DefaultConfig() Config {
 		DrainTimeout:  ondemand.DefaultDrainTimeout,
 		GracePeriod:   2 * time.Second,
 		HangTimeout:   time.Minute,
+		StartTimeout:  5 * time.Minute,
 		ClientTimeout: 30 * time.Second,
 		MaxKeys:       10_000,
 		// With two days, you can export a database as it was at any time yesterday.
@@ -247,6 +252,7 @@ func (c *Config) validate(rules *keys.Rules) error {
 	require(c.ShutdownDelay >= 0, "shutdown-delay", c.ShutdownDelay, "0 or more")
 	require(c.GracePeriod >= 0, "grace-period", c.GracePeriod, "0 or more")
 	require(c.HangTimeout >= 3*core.TickInterval, "hang-timeout", c.HangTimeout, "at least 3s")
+	require(c.StartTimeout >= 0, "start-timeout", c.StartTimeout, "0 or more")
 	require(c.ClientTimeout >= core.TickInterval, "client-timeout", c.ClientTimeout, "at least 1s")
 	require(c.MaxKeys > 0, "capacity", c.MaxKeys, "positive")
 	require(c.SQLiteRetention >= 0, "sqlite-retention", c.SQLiteRetention, "0 or more")
@@ -303,8 +309,8 @@ func (c *Config) freeUpstream(address string) (string, error) {
 // listenUpstream listens where the command will, and chooses a port if address is empty.
 //
 // Another process could take that port before the command has started. To make this unlikely, the port
-// is above those that Linux assigns automatically, and derives from the process ID, so that proxies
-// that start together choose different ones.
+// is above those that Linux assigns automatically, and is random, so that proxies that start together
+// choose different ones. Their process IDs can be equal, in containers that share the host's network.
 func (c *Config) listenUpstream(address string) (net.Listener, error) {
 	if address != "" {
 		listener, err := c.system.listen("tcp", address)
@@ -320,8 +326,9 @@ func (c *Config) listenUpstream(address string) (net.Listener, error) {
 		maxAttempts = 100
 	)
 	_, ownPort, _ := net.SplitHostPort(c.Listen)
+	offset := rand.IntN(portCount)
 	for attempt := range maxAttempts {
-		port := strconv.Itoa(firstPort + (os.Getpid()+attempt*stride)%portCount)
+		port := strconv.Itoa(firstPort + (offset+attempt*stride)%portCount)
 		if port == ownPort {
 			continue
 		}

@@ -27,6 +27,7 @@ type instance struct {
 	quarantine *quarantine
 	rules      *keys.Rules
 	databases  *tenantdb.Manager // nil without --sqlite
+	staying    context.Context
 
 	// server serves all tenants. It is nil if each tenant has a run of its own.
 	server *appServer
@@ -72,6 +73,7 @@ func (p *proxy) newInstance(server *appServer) (*instance, error) {
 		quarantine: p.quarantine,
 		rules:      p.rules,
 		databases:  p.databases,
+		staying:    p.staying,
 		server:     server,
 		retirement: retirement{quarantined: make(chan struct{}), done: make(chan struct{})},
 		startSlots: make(semaphore, maxCallbacks),

@@ -6,10 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"strings"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/proxy/internal/core"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
 // An application that knows nothing of leases loads its state and starts its timers when it starts. So with the fixed
@@ -27,6 +31,8 @@ const (
 	hintEnded    = "the application has ended during its start; its output says why"
 	hintDatabase = ". If it cannot use its database, check that it runs as the proxy's user, " +
 		"leaves the database in WAL mode, and takes no exclusive lock"
+	hintStalled    = "the start has neither completed nor written to a database for --start-timeout"
+	hintLimited    = "; a start that makes no progress ends after --start-timeout"
 	hintPortClosed = "the application has closed its port; " +
 		"if it serves a temporary page while it starts, set --health to a path that fails until then"
 )
@@ -38,8 +44,20 @@ var (
 	errExitUnknown = errors.New("the command's server may still be running")
 )
 
-// startCommand begins the run of a grant, and waits without a limit until its start is complete. After an error, the run
-// is over.
+// openLeaderDatabase ends the download if the replica shuts down, since its command would start only to be stopped.
+func (inst *instance) openLeaderDatabase(ctx context.Context, l *holder.Lease) (*tenantdb.Database, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	unbind := context.AfterFunc(inst.staying, cancel)
+	defer unbind()
+	database, err := inst.databases.OpenTentativelyInWAL(ctx, l)
+	if err != nil && inst.staying.Err() != nil {
+		return nil, errLeaving
+	}
+	return database, err
+}
+
+// startCommand begins the run of a grant, and waits until its start is complete. After an error, the run is over.
 func (p *proxy) startCommand(_ context.Context, l *holder.Lease, t *tenant) (err error) {
 	if p.SQLiteLink != "" {
 		if err := t.database.Link(p.SQLiteLink); err != nil {
@@ -68,22 +86,67 @@ func (p *proxy) awaitStart(l *holder.Lease, t *tenant) error {
 		unbind := context.AfterFunc(condition, cancel)
 		defer unbind()
 	}
-
-	if t.run.vitals.awaitHealthy(ctx) {
-		t.server = t.run.beginServer()
-		if errors.Is(t.server.identifyErr, errForeignServer) {
-			return failedStart(hintForeign, errForeignServer)
-		}
-		unbind := context.AfterFunc(t.server.alive, cancel)
-		defer unbind()
-		if t.awaitDatabaseUse(ctx) {
-			return nil
-		}
-	}
-
-	if err := p.interruption(l); err != nil {
+	var watching errgroup.Group
+	watching.Go(func() error {
+		defer cancel()
+		return p.watchStart(ctx, t)
+	})
+	err := t.awaitServer(ctx)
+	cancel()
+	watchErr := watching.Wait()
+	if !errors.Is(err, context.Canceled) {
 		return err
 	}
+	return cmp.Or(p.interruption(l), watchErr, t.startFailure())
+}
+
+// awaitServer does the waiting of [proxy.awaitStart]. It returns [context.Canceled] if ctx or the server ends first.
+func (t *tenant) awaitServer(ctx context.Context) error {
+	if !t.run.vitals.awaitHealthy(ctx) {
+		return context.Canceled
+	}
+	t.server = t.run.beginServer()
+	if errors.Is(t.server.identifyErr, errForeignServer) {
+		return failedStart(hintForeign, errForeignServer)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	unbind := context.AfterFunc(t.server.alive, cancel)
+	defer unbind()
+	t.awaitDatabaseUse(ctx)
+	return ctx.Err()
+}
+
+// watchStart returns an error when a start should be given up, or nil when ctx ends. A migration can take any time, so
+// the limit is on the time without a write.
+func (p *proxy) watchStart(ctx context.Context, t *tenant) error {
+	progress, progressAt := t.progress(), p.now()
+	for await(ctx, time.After(core.TickInterval)) {
+		if p.SQLiteLink != "" {
+			if err := t.database.VerifyLink(); err != nil {
+				return fmt.Errorf("%w: %w", errNoDatabase, err)
+			}
+		}
+		if current := t.progress(); current != progress {
+			progress, progressAt = current, p.now()
+		}
+		if p.StartTimeout > 0 && p.now()-progressAt >= p.StartTimeout {
+			_, missing := p.condition()
+			return failedStart(strings.TrimSuffix(hintStalled+": "+missing.hint, ": "), missing.cause)
+		}
+	}
+	return nil
+}
+
+func (t *tenant) progress() tenantdb.Progress {
+	if t.database == nil {
+		return tenantdb.Progress{}
+	}
+	return t.database.Progress()
+}
+
+// startFailure returns why a start has ended by itself.
+func (t *tenant) startFailure() error {
 	if err := context.Cause(t.databaseFailure()); err != nil {
 		return fmt.Errorf("%w: %w", errNoDatabase, err)
 	}
@@ -107,11 +170,11 @@ func (p *proxy) interruption(l *holder.Lease) error {
 	return nil
 }
 
-// awaitDatabaseUse returns true when the application has opened the tenant's database, if there is one, or false when
+// awaitDatabaseUse returns when the application has opened the tenant's database, if there is one, or when
 // ctx ends. An application that has not may be writing to another file.
-func (t *tenant) awaitDatabaseUse(ctx context.Context) bool {
+func (t *tenant) awaitDatabaseUse(ctx context.Context) {
 	if t.database == nil || t.database.Used() {
-		return ctx.Err() == nil
+		return
 	}
 	t.run.setMissing(startError{hintUnopened, fmt.Errorf("%s is unused", t.database.Path())})
 	defer t.run.setMissing(startError{})
@@ -121,7 +184,6 @@ func (t *tenant) awaitDatabaseUse(ctx context.Context) bool {
 	for !t.database.Used() && ctx.Err() == nil {
 		await(ctx, time.After(retryInterval))
 	}
-	return ctx.Err() == nil
 }
 
 // homePageLoop sends "GET /" until ctx ends, because many servers open their database only for a request. It does not

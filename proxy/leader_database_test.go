@@ -3,6 +3,7 @@
 package proxy_test
 
 import (
+	"context"
 	"database/sql"
 	"errors"
 	"net/http"
@@ -171,5 +172,47 @@ func TestLeaderFindsANewDatabaseInWALMode(t *testing.T) {
 			return err
 		})
 		s.start().read("main")
+	})
+}
+
+func TestLeaderStartOutlastsItsTimeoutWhileItWrites(t *testing.T) {
+	for name, begin := range map[string]string{"commits": "", "one transaction": "BEGIN"} {
+		t.Run(name, func(t *testing.T) {
+			simulateNotes(t, func(s *notesService) {
+				s.config.StartTimeout = 10 * time.Second
+				s.runOnLeader(func(run *leaderRun) error {
+					db, _ := sql.Open("sqlite", run.Database+"?_pragma=synchronous(OFF)&_pragma=cache_size(10)")
+					defer db.Close()
+					_, err := db.Exec("CREATE TABLE IF NOT EXISTS filler (bytes); " + begin)
+					for i := 0; i < 4 && err == nil && sleep(run.ctx, 6*time.Second); i++ {
+						_, err = db.Exec("INSERT INTO filler VALUES (zeroblob(200000))")
+					}
+					return err
+				})
+				s.start().read("main")
+				require.Len(s, s.runs(), 1)
+			})
+		})
+	}
+}
+
+func TestLeaderDownloadIsEndedOnlyByAShutdown(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		s.config.StartTimeout = 2 * time.Second
+		s.runOnLeader(s.migration(taking(0)))
+		first := s.start()
+		first.read("main")
+		require.NoError(s, first.stop())
+
+		slow := s.launch()
+		slow.objects.inject("get data/", func(ctx context.Context, call storeCall) error {
+			sleep(ctx, 25*time.Second)
+			call.apply()
+			return ctx.Err()
+		})
+		time.Sleep(5 * time.Second)
+		require.Less(s, timed(func() { require.NoError(s, slow.stop()) }), s.config.ShutdownDelay+5*time.Second)
+		require.NotContains(s, slow.log.String(), "--start-timeout")
+		require.Len(s, s.runs(), 1)
 	})
 }

@@ -192,8 +192,9 @@ func TestLeaderRunsAgainWithoutARequest(t *testing.T) {
 	}
 }
 
-func TestLeaderStartHasNoTimeLimitAndSaysWhatIsMissing(t *testing.T) {
+func TestLeaderStartWithoutATimeLimitSaysWhatIsMissing(t *testing.T) {
 	simulate(t, func(s *service) {
+		s.config.StartTimeout = 0
 		setStep(&s.program.start, taking(time.Hour))
 		s.config.Health = "/healthz"
 		s.config.Keys, s.config.Keyless = []string{"main"}, nil
@@ -214,6 +215,25 @@ func TestLeaderStartHasNoTimeLimitAndSaysWhatIsMissing(t *testing.T) {
 		leader.handlers.Clear()
 		require.Equal(s, "200 r1", standby.get("/"))
 		require.Len(s, s.runs(), 1)
+	})
+}
+
+func TestLeaderStartThatStallsLeavesTheKeyToAStandby(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.config.Keys, s.config.Keyless, s.config.Health = []string{"main"}, nil, "/healthz"
+		setStep(&s.program.start, taking(5*time.Second))
+		sick := s.start()
+		sick.handle("healthz", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNotFound) })
+		good := s.start()
+		require.Regexp(s, "^503 .*--health.*--start-timeout", good.get("/"))
+		time.Sleep(s.config.StartTimeout - 40*time.Second)
+		require.Len(s, s.runs(), 1)
+
+		require.Regexp(s, "^503 .*--start-timeout.*--health", sick.get("/"))
+		time.Sleep(2 * time.Second) // the replica remembers the failure for a second
+		require.Equal(s, "200 r2", sick.get("/"))
+		require.Len(s, s.runs(), 2)
+		require.Regexp(s, "key has failed.*--start-timeout", sick.log.String())
 	})
 }
 

@@ -33,3 +33,15 @@ func TestPortCheckDetectsTakenPort(t *testing.T) {
 		assert.NoError(t, c.checkPorts(), c.Listen)
 	}
 }
+
+// Proxies in containers that share the host's network have nothing else that differs.
+func TestPortOfTheCommandIsRandom(t *testing.T) {
+	c := &Config{Command: func(Process) error { return nil }, system: newSystem()}
+	chosen := map[string]bool{}
+	for range 10 {
+		address, err := c.freeUpstream("")
+		require.NoError(t, err)
+		chosen[address] = true
+	}
+	require.Greater(t, len(chosen), 5)
+}

@@ -230,6 +230,9 @@ func (p *proxy) explainWait(req *request, err error) error {
 	if hint == "" {
 		return err
 	}
+	if p.leaderOnly && p.StartTimeout > 0 {
+		hint += hintLimited
+	}
 	return fmt.Errorf("%w; %w", err, startError{hint: hint})
 }
 

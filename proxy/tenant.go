@@ -153,12 +153,14 @@ func (inst *instance) openDatabase(ctx context.Context, l *holder.Lease, t *tena
 	}
 	open := inst.databases.Open
 	if inst.leaderOnly {
-		open = inst.databases.OpenTentativelyInWAL
+		open = inst.openLeaderDatabase
 	} else if inst.Callback != "" {
 		open = inst.databases.OpenTentatively
 	}
 	t.database, err = open(ctx, l)
 	switch {
+	case errors.Is(err, errLeaving):
+		return err
 	case errors.Is(err, tenantdb.ErrCorrupt), errors.Is(err, tenantdb.ErrLaterEpoch):
 		return tenantError{err}
 	case err != nil:

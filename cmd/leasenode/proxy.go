@@ -52,9 +52,9 @@ has stopped, so its keys must expire.
 
 With --key main and no --callback, COMMAND runs only while its replica leads, as under "lock".
 It also gets LEASENODE_EPOCH and, with --sqlite, LEASENODE_DATABASE, which it must open as
-it starts. If it has a fixed path instead, name that in --sqlite-link. If it exits, hangs or
-is fenced, it starts again, here or on a standby. To stop it, the proxy sends SIGTERM, and
-SIGKILL after --drain-timeout. See docs/guides/proxy.md.
+it starts. If it has a fixed path instead, name that in --sqlite-link. If it exits, hangs,
+is fenced or exceeds --start-timeout, it starts again, here or on a standby. To stop it, the
+proxy sends SIGTERM, and SIGKILL after --drain-timeout. See docs/guides/proxy.md.
 
 On SIGTERM or SIGINT, the proxy fails /readyz, serves for --shutdown-delay, hands over the
 keys, sends COMMAND SIGTERM, and waits for it to exit. A second signal abandons all that.
@@ -158,6 +158,8 @@ func defineProxyFlags(flags *pflag.FlagSet, c *proxy.Config) {
 		"how long to keep serving after SIGTERM, until load balancers have noticed")
 	flags.DurationVar(&c.HangTimeout, "hang-timeout", c.HangTimeout,
 		"how long the application may respond to nothing, or fail --health, before it loses its keys")
+	flags.DurationVar(&c.StartTimeout, "start-timeout", c.StartTimeout,
+		"how long the start of a leader's COMMAND may neither complete nor write to its database (0: no limit)")
 	flags.DurationVar(&c.ClientTimeout, "client-timeout", c.ClientTimeout,
 		"how long a client may stall its upload or download")
 	flags.IntVar(&c.MaxKeys, "capacity", c.MaxKeys,
