@@ -160,6 +160,8 @@ type system struct {
 	checkBind func(address string) error
 	// findServer finds the command's processes that listen on port. exited reports whether they are all gone.
 	findServer func(port string) (exited func() bool, err error)
+	// findOtherDatabases returns the SQLite files that the command has open for writing, except for its local copy.
+	findOtherDatabases func() []string
 	// openStore opens the store of --sqlite.
 	openStore func(context.Context, tenantdb.Location) (*tenantdb.Store, error)
 	// disk has the local copies of databases. Nil means the real one.
@@ -184,18 +186,19 @@ type dialFunc = func(ctx context.Context, network, address string) (net.Conn, er
 
 func newSystem() *system {
 	return &system{
-		listen:        net.Listen,
-		checkBind:     checkBind,
-		dial:          new(net.Dialer).DialContext,
-		descriptors:   connlimit.Descriptors(),
-		memory:        memoryLimit(),
-		processors:    runtime.GOMAXPROCS(0),
-		openScheduler: func() (scheduler, error) { return pace.OpenRuntime() },
-		decideHealth:  health.Decide,
-		findServer:    findServer,
-		openStore:     tenantdb.OpenStore,
-		leaseClock:    holder.NewClock(),
-		clock:         lease.NewSystemClock(),
+		listen:             net.Listen,
+		checkBind:          checkBind,
+		dial:               new(net.Dialer).DialContext,
+		descriptors:        connlimit.Descriptors(),
+		memory:             memoryLimit(),
+		processors:         runtime.GOMAXPROCS(0),
+		openScheduler:      func() (scheduler, error) { return pace.OpenRuntime() },
+		decideHealth:       health.Decide,
+		findServer:         findServer,
+		findOtherDatabases: findOtherDatabases,
+		openStore:          tenantdb.OpenStore,
+		leaseClock:         holder.NewClock(),
+		clock:              lease.NewSystemClock(),
 	}
 }
 

@@ -37,6 +37,9 @@ func (c *Config) Simulate(network *pipenet.Network, clock lease.Clock, descripto
 	c.system.findServer = func(string) (func() bool, error) { return serverHasExited, nil }
 }
 
+// SimulateOtherDatabases replaces the search for the command's open databases. Call it after Simulate.
+func (c *Config) SimulateOtherDatabases(find func() []string) { c.system.findOtherDatabases = find }
+
 // Machine is the memory and the speed of a simulated proxy. The zero value has no limits.
 type Machine struct {
 	Memory int64

@@ -75,7 +75,30 @@ func (p *proxy) startCommand(_ context.Context, l *holder.Lease, t *tenant) (err
 		return err
 	}
 	p.Log.Info("the command has started", "epoch", l.Epoch(), "duration", (p.now() - began).Round(time.Millisecond))
+	if t.database != nil {
+		p.tasks.Go(func() { p.otherDatabasesLoop(t.server.alive) })
+	}
 	return nil
+}
+
+// otherDatabasesLoop warns once of each database that does not follow the key, until ctx ends. It refuses none: many
+// have only logs, and a server may first open one during a failover.
+func (p *proxy) otherDatabasesLoop(ctx context.Context) {
+	named := map[string]bool{}
+	for ctx.Err() == nil {
+		var paths []string
+		for _, path := range p.system.findOtherDatabases() {
+			if !named[path] {
+				named[path] = true
+				paths = append(paths, path)
+			}
+		}
+		if paths != nil {
+			p.Log.Warn("the command has another SQLite database open for writing, which is not stored; "+
+				"unless it is in a shared directory, the next leader will not have it", "paths", strings.Join(paths, ", "))
+		}
+		await(ctx, time.After(warnInterval))
+	}
 }
 
 // awaitStart waits until the command listens, passes its check, and has opened its database. It sets t.server.

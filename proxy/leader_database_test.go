@@ -7,6 +7,7 @@ import (
 	"database/sql"
 	"errors"
 	"net/http"
+	"strings"
 	"testing"
 	"time"
 
@@ -213,6 +214,21 @@ func TestLeaderDownloadIsEndedOnlyByAShutdown(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		require.Less(s, timed(func() { require.NoError(s, slow.stop()) }), s.config.ShutdownDelay+5*time.Second)
 		require.NotContains(s, slow.log.String(), "--start-timeout")
+		require.Len(s, s.runs(), 1)
+	})
+}
+
+func TestLeaderIsWarnedOnceOfEachOtherDatabase(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		s.runOnLeader(s.migration(taking(0)))
+		s.program.open("/early.db")
+		r := s.start()
+		r.read("main")
+		require.Contains(s, r.log.String(), "/early.db")
+		s.program.open("/late.db")
+		time.Sleep(time.Minute)
+		require.Equal(s, 1, strings.Count(r.log.String(), "/early.db"))
+		require.Equal(s, 1, strings.Count(r.log.String(), "/late.db"))
 		require.Len(s, s.runs(), 1)
 	})
 }

@@ -23,8 +23,21 @@ type leaderProgram struct {
 	// start runs before the program listens, and stop after SIGTERM. An error is its exit status.
 	start, stop atomic.Pointer[leaderStep]
 
-	mu   sync.Mutex
-	runs []*leaderRun
+	mu     sync.Mutex
+	runs   []*leaderRun
+	opened []string // its other databases
+}
+
+func (p *leaderProgram) open(database string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.opened = append(p.opened, database)
+}
+
+func (p *leaderProgram) otherDatabases() []string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.Clone(p.opened)
 }
 
 // leaderStep must return when run.ctx ends.

@@ -7,3 +7,5 @@ import "errors"
 func findServer(string) (exited func() bool, err error) {
 	return nil, errors.New("only on Linux does the proxy know all processes of the command")
 }
+
+func findOtherDatabases() []string { return nil }

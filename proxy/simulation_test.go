@@ -187,6 +187,7 @@ func (s *service) launch(threads int, store *leasetest.Faulty) *replica {
 	c.Simulate(&s.Network, s.clock, s.descriptors)
 	c.SimulateMachine(s.machine)
 	c.SimulateStore(s.databaseStore)
+	c.SimulateOtherDatabases(s.program.otherDatabases)
 	c.SimulateFaults(r.dial, &r.disk)
 	if s.hidesProcesses {
 		c.HideProcesses()
