@@ -1,7 +1,11 @@
 package proxy_test
 
 import (
+	"bufio"
 	"context"
+	"fmt"
+	"io"
+	"net/http"
 	"slices"
 	"strings"
 	"sync"
@@ -122,5 +126,50 @@ func TestFixedKeySurvivesARollingDeployment(t *testing.T) {
 		stop()
 		clients.Wait()
 		require.Greater(s, len(leaders), 1)
+	})
+}
+
+// echoUpgrade accepts any upgrade, and then echoes.
+func echoUpgrade(w http.ResponseWriter, r *http.Request) {
+	offered := strings.Join(r.Header.Values("Upgrade"), ",")
+	if offered == "" {
+		return
+	}
+	conn, buffer, _ := http.NewResponseController(w).Hijack()
+	defer conn.Close()
+	fmt.Fprintf(conn, "HTTP/1.1 101 OK\r\nConnection: Upgrade\r\nUpgrade: %s\r\n\r\n", offered)
+	_, _ = io.Copy(conn, buffer)
+}
+
+// upgrade returns the protocol that the application has accepted, if any.
+func (r *replica) upgrade(target, offer string) string {
+	conn := r.send("GET " + target + " HTTP/1.1\nHost: a\nConnection: Upgrade\nUpgrade: " + offer + "\n\n")
+	defer conn.Close()
+	response, err := http.ReadResponse(bufio.NewReader(conn), nil)
+	require.NoError(r.s, err)
+	require.Less(r.s, response.StatusCode, 300)
+	return response.Header.Get("Upgrade")
+}
+
+func TestFixedKeyPassesEveryUpgradeExceptToHTTP(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.application = http.HandlerFunc(echoUpgrade)
+		for _, r := range s.startElection() {
+			for offer, want := range map[string]string{
+				"DERP": "DERP", "WebSocket": "websocket", "a/1, h2c": "a/1", "h2c, a": "a", "a\nUpgrade: h2c": "a",
+				"h2c": "", "H2": "", "HTTP/2.0": "", "TLS/1.2, HTTP/1.1": "", "h2\nUpgrade: h2c": "",
+			} {
+				require.Equal(s, want, r.upgrade("/", offer), offer)
+			}
+		}
+	})
+}
+
+func TestOtherKeysPassOnlyWebSocketUpgrades(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.application = http.HandlerFunc(echoUpgrade)
+		r := s.start()
+		require.Equal(s, "websocket", r.upgrade("/t/a/", "websocket"))
+		require.Empty(s, r.upgrade("/t/a/", "DERP"))
 	})
 }

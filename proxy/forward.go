@@ -144,7 +144,7 @@ func (p *proxy) relay(req *request, owner *url.URL, ownerName string) error {
 	r.ctx, r.cancel = context.WithCancelCause(req.in.Context())
 	r.waitingSince.Store(int64(p.now()))
 	allowed := p.relaying
-	if isWebSocket(req.in) { // it never ends, so a shutdown does not wait for it
+	if isUpgrade(req.in) { // it never ends, so a shutdown does not wait for it
 		allowed = p.routing
 	}
 	unbind := context.AfterFunc(allowed, func() { r.cancel(ondemand.ErrStopping) })

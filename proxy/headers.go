@@ -32,9 +32,32 @@ func tenantHeader(key string, l *holder.Lease) http.Header {
 	}
 }
 
-func isWebSocket(r *http.Request) bool {
-	return strings.EqualFold(r.Header.Get("Upgrade"), "websocket")
+// limitUpgrade leaves in the Upgrade header only the first protocol that may pass. With the fixed key, that is any but
+// HTTP itself, whose further requests would pass unchecked. With other keys, an unknown protocol could reach several.
+func (p *proxy) limitUpgrade(h http.Header) {
+	offered := strings.Join(h.Values("Upgrade"), ",")
+	h.Del("Upgrade")
+	for protocol := range strings.FieldsFuncSeq(offered, func(r rune) bool { return r == ',' || unicode.IsSpace(r) }) {
+		if strings.EqualFold(protocol, "websocket") {
+			h.Set("Upgrade", "websocket")
+			return
+		}
+		if p.rules.Fixed() != "" && !carriesHTTP(protocol) {
+			h.Set("Upgrade", protocol)
+			return
+		}
+	}
 }
+
+// carriesHTTP reports whether an upgrade to protocol continues with HTTP. For TLS, see RFC 2817.
+func carriesHTTP(protocol string) bool {
+	name, _, _ := strings.Cut(strings.ToLower(protocol), "/")
+	return name == "http" || name == "tls" || strings.HasPrefix(name, "h2") // also h2c, and drafts such as h2c-14
+}
+
+// isUpgrade reports whether r, which has passed [proxy.limitUpgrade], asks for another protocol. The proxy treats any
+// such connection as a WebSocket.
+func isUpgrade(r *http.Request) bool { return r.Header.Get("Upgrade") != "" }
 
 // rewrite turns the client's request into the one for the application. It changes as little as
 // possible, but removes the headers with which a client could mislead the application.

@@ -32,7 +32,7 @@ func (p *proxy) passKeyless(req *request, inst *instance) error {
 	e := newExchange(inst, req, nil)
 	unbind := context.AfterFunc(p.keyless.allowed, func() { e.end(ondemand.ErrStopping) })
 	defer unbind()
-	if !isWebSocket(req.in) { // a shutdown does not wait for those
+	if !isUpgrade(req.in) { // a shutdown does not wait for those
 		p.keyless.count.Add(1)
 		defer p.keyless.count.Add(-1)
 	}

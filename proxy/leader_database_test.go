@@ -3,6 +3,7 @@
 package proxy_test
 
 import (
+	"bufio"
 	"context"
 	"database/sql"
 	"errors"
@@ -230,5 +231,33 @@ func TestLeaderIsWarnedOnceOfEachOtherDatabase(t *testing.T) {
 		require.Equal(s, 1, strings.Count(r.log.String(), "/early.db"))
 		require.Equal(s, 1, strings.Count(r.log.String(), "/late.db"))
 		require.Len(s, s.runs(), 1)
+	})
+}
+
+func TestLeaderOutputAfterAnyUpgradeWaitsForItsCommits(t *testing.T) {
+	t.Setenv("TMPDIR", t.TempDir())
+	simulate(t, func(s *service) {
+		store := &faultyStore{memoryStore: &memoryStore{objects: map[string]storedObject{}}}
+		s.config.Keys, s.config.Keyless = []string{"main"}, nil
+		s.config.SQLite, s.databaseStore = "memory", store
+		s.application = http.HandlerFunc(echoUpgrade)
+		setStep(&s.program.start, func(run *leaderRun) error {
+			_, err := run.logStep("a")
+			return err
+		})
+		conn := s.start().send("GET / HTTP/1.1\nHost: a\nConnection: Upgrade\nUpgrade: DERP\n\n")
+		output := bufio.NewReader(conn)
+		response, err := http.ReadResponse(output, nil)
+		require.NoError(s, err)
+		require.Equal(s, http.StatusSwitchingProtocols, response.StatusCode)
+
+		const outage = 2 * time.Second
+		heal := store.inject("put", reject)
+		time.AfterFunc(outage, func() { heal() })
+		_, err = s.currentRun().logStep("b")
+		require.NoError(s, err)
+		_, _ = conn.Write([]byte("x"))
+		require.GreaterOrEqual(s, timed(func() { _, err = output.ReadByte() }), outage)
+		require.NoError(s, err)
 	})
 }

@@ -67,11 +67,6 @@ func newRequest(w http.ResponseWriter, r *http.Request) *request {
 	req.body.source = r.Body
 	req.body.meter = &req.meter
 	req.body.fullyRead.Store(r.ContentLength == 0)
-	if isWebSocket(r) {
-		r.Header.Set("Upgrade", "websocket")
-	} else {
-		r.Header.Del("Upgrade") // after an upgrade to HTTP/2, further requests would pass unchecked
-	}
 	if conn := req.unframedConn(); conn != nil {
 		_ = conn.SetLinger(resetOnClose) // now, so that it applies even if this process is killed
 	}

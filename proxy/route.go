@@ -45,6 +45,7 @@ var errNotOwner = errors.New("the replica is not serving the key")
 // ServeHTTP handles every request, whether it comes from a client or from a peer.
 func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	req := newRequest(w, r)
+	p.limitUpgrade(r.Header)
 	req.conn.paced.Wait(req.parseCost()) // one read can hold hundreds of requests
 	p.requests.add(req)
 	defer p.requests.remove(req)
@@ -70,7 +71,7 @@ func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // it has either responded, or returns an error.
 func (p *proxy) routeFromClient(req *request) error {
 	p.metrics.requests.Inc()
-	if !p.health.current.Load().Ready() && !isWebSocket(req.in) {
+	if !p.health.current.Load().Ready() && !isUpgrade(req.in) {
 		req.Header().Set("Connection", "close") // so that the client's next request goes through its load balancer
 	}
 	if err := p.findKey(req); err != nil {

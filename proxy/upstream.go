@@ -80,7 +80,7 @@ func (u *upstream) send(ctx context.Context, r *http.Request) (*http.Response, e
 		r.Close = false // in HTTP/2, an unread body cannot be mistaken for the next request
 		return u.grpc.Send(ctx, r)
 	}
-	if !u.mayReuse() || r.Close || isWebSocket(r) {
+	if !u.mayReuse() || r.Close || isUpgrade(r) {
 		return u.single.Send(ctx, r)
 	}
 	return u.pool.Send(ctx, r)
