@@ -46,6 +46,7 @@ var failureRules = []failureRule{
 	{"database_unavailable", is(tenantdb.ErrMissingStore), unavailable(tenantdb.ErrMissingStore.Error())},
 	{"database_unavailable", is(tenantdb.ErrNotALink), unavailable(tenantdb.ErrNotALink.Error())},
 	{"database_unavailable", is(tenantdb.ErrLinkReplaced), unavailable(tenantdb.ErrLinkReplaced.Error())},
+	{"database_unavailable", lacksSpace, unavailable(tenantdb.HintDiskFull)},
 	{"database_unavailable", is(errNoDatabase), unavailable(errNoDatabase.Error() + seeLog)},
 	{"start_failed", is(errStartFailed), describeStart},
 	{"starting", hasType[startError], describeStart},
@@ -74,6 +75,8 @@ func hasType[E error](err error) bool {
 	_, ok := errors.AsType[E](err)
 	return ok
 }
+
+func lacksSpace(err error) bool { return errors.Is(err, errNoDatabase) && tenantdb.LacksSpace(err) }
 
 func isExhausted(err error) bool { return lease.CodeOf(err) == lease.CodeExhausted }
 

@@ -28,9 +28,7 @@ const (
 	hintPortTaken = "the command's port is taken; stop the process that listens there, or change --upstream"
 	hintForeign   = "the server on the command's port is not one of its processes, and could outlive the lease; " +
 		"stop that server or, for a container, run the proxy inside it"
-	hintEnded    = "the application has ended during its start; its output says why"
-	hintDatabase = ". If it cannot use its database, check that it runs as the proxy's user, " +
-		"leaves the database in WAL mode, and takes no exclusive lock"
+	hintEnded      = "the application has ended during its start; its output says why"
 	hintStalled    = "the start has neither completed nor written to a database for --start-timeout"
 	hintLimited    = "; a start that makes no progress ends after --start-timeout"
 	hintPortClosed = "the application has closed its port; " +
@@ -177,7 +175,7 @@ func (t *tenant) startFailure() error {
 		return fmt.Errorf("%w: %w", errStartFailed, t.runError())
 	}
 	if t.database != nil {
-		return failedStart(hintEnded+hintDatabase, nil)
+		return failedStart(hintEnded+". Hint: "+strings.Join(t.database.Hints(), ". Hint: "), nil)
 	}
 	return failedStart(hintEnded, nil)
 }

@@ -8,6 +8,7 @@ import (
 	"database/sql"
 	"errors"
 	"net/http"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -259,5 +260,39 @@ func TestLeaderOutputAfterAnyUpgradeWaitsForItsCommits(t *testing.T) {
 		_, _ = conn.Write([]byte("x"))
 		require.GreaterOrEqual(s, timed(func() { _, err = output.ReadByte() }), outage)
 		require.NoError(s, err)
+	})
+}
+
+func TestLeaderStartThatFailsGetsTheHintsThatApply(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		s.runOnLeader(func(*leaderRun) error { return errKilled })
+		r := s.start()
+		responseTo := func(start leaderStep) string {
+			s.runOnLeader(start)
+			time.Sleep(2 * s.config.TTL)
+			return r.get("/plain")
+		}
+		require.Regexp(s, "^503 .*database import.*proxy's user.*exclusive lock", r.get("/plain"))
+
+		require.Regexp(s, "^200 ", responseTo(s.migration(taking(0))))
+		r.read("main")
+		s.currentRun().crash(errKilled)
+		response := responseTo(s.migration(func(*leaderRun) error { return errKilled }))
+		require.Contains(s, response, "exclusive lock")
+		require.NotRegexp(s, "import|user|TMPDIR", response)
+
+		// The command meets the full disk first, and then the proxy's own check does.
+		for _, delay := range []time.Duration{0, time.Minute} {
+			response = responseTo(func(run *leaderRun) error {
+				r.disk.limit.Store(&diskLimit{dir: os.TempDir(), bytes: 6 << 20})
+				_ = os.WriteFile(run.Database+"-spill", make([]byte, 8<<20), 0o600)
+				sleep(run.ctx, delay)
+				return errKilled
+			})
+			require.Regexp(s, "^503 .*TMPDIR is full", response)
+			require.NotContains(s, response, "exclusive lock")
+		}
+		r.disk.limit.Store(nil)
+		responseTo(s.migration(taking(0)))
 	})
 }

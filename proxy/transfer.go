@@ -45,6 +45,9 @@ func NewSnapshot(ctx context.Context, path string) (*Snapshot, error) {
 	return tenantdb.NewSnapshot(ctx, path)
 }
 
+// ErrNoData means that the store has no database for a key.
+var ErrNoData = tenantdb.ErrNoData
+
 // ErrLinkReplaced means that the link to a database was replaced, so that nothing more is stored.
 var ErrLinkReplaced = tenantdb.ErrLinkReplaced
 

@@ -65,7 +65,11 @@ The terminal, signals and the exit code are passed on as by "leasenode lock".`,
 			if err := a.bind(ctx, c, store); err != nil {
 				return err
 			}
-			if err := store.CheckTenant(ctx, key); err != nil {
+			err := store.CheckTenant(ctx, key)
+			if errors.Is(err, proxy.ErrNoData) {
+				return fmt.Errorf(`%w; check the key, or run "leasenode database import" first`, err)
+			}
+			if err != nil {
 				return err
 			}
 			return a.takeOver(ctx, c, key, func(l *holder.Lease) error {
@@ -128,6 +132,9 @@ func (a *app) editDatabase(ctx context.Context, store *proxy.Store, l *holder.Le
 	})
 	if _, exited := errors.AsType[*supervisor.ExitError](err); exited {
 		command.Print("the command has failed, so none of its changes to %s are stored", l.Key())
+		if hint := edit.Hint(); hint != "" {
+			command.Print("%s", hint)
+		}
 		// A console can exit so because of one mistyped statement. In a loop, the files would only pile up.
 		if a.onTerminal() && edit.HasChanges() {
 			if path, err := edit.Keep(); err == nil {

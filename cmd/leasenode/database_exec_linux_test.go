@@ -276,3 +276,13 @@ func TestExecStoresNothingIfItsLinkIsReplaced(t *testing.T) {
 	require.Contains(t, result.stderr, "leasenode database import")
 	require.Empty(t, result.stdout)
 }
+
+func TestExecHintsAtALockAndAnImport(t *testing.T) {
+	s := newNotesService(t)
+	require.Equal(t, "200 a", s.startProxy().note("a"))
+	require.Contains(t, s.exec("other", "true").stderr, "leasenode database import")
+	require.Contains(t, s.exec("k", "exit 1").stderr, "exclusive lock")
+	e := s.edit("k")
+	e.notes.add("b")
+	require.NotContains(t, e.exit(t, "1").stderr, "exclusive lock")
+}

@@ -1,6 +1,10 @@
 package tenantdb
 
-import "github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/local"
+import (
+	"errors"
+
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/local"
+)
 
 // This file says what a local copy shows of a command that is starting on it, or has failed.
 
@@ -9,3 +13,56 @@ type Progress = local.Progress
 
 // Progress returns the current value. The database must have been opened with [Manager.OpenTentativelyInWAL].
 func (d *Database) Progress() Progress { return d.copy.Progress() }
+
+// These hints name a remedy, and contain no path.
+const (
+	// HintDiskFull is for an error of which [LacksSpace] is true.
+	HintDiskFull = "the disk of TMPDIR is full; it needs five times the size of the database, " +
+		"and room for everything that a start or a migration writes"
+	// A refused lock leaves no trace in the files, so this hint goes by what the command has printed.
+	hintLocked = `if it reports "database is locked", it asks for an exclusive lock or to leave WAL mode, ` +
+		"and can have neither; for Prisma, set PRISMA_SCHEMA_DISABLE_ADVISORY_LOCK=1"
+	hintUnread = "it has not read its database, for which it must run as the proxy's user"
+	hintNew    = `the database is new; if the application needs an existing one, run "leasenode database import"`
+)
+
+// LacksSpace reports whether a database has failed, or cannot be opened, because of a full disk.
+func LacksSpace(err error) bool {
+	_, noRoom := errors.AsType[noRoomError](err)
+	return noRoom || errors.Is(err, errFillsDisk) || IsDiskFull(err)
+}
+
+// isFull reports whether the disk of dir has too little space left for a small transaction.
+func isFull(disk Disk, dir string) bool {
+	free, total := disk.Space(dir)
+	return total > 0 && free < diskCheckBytes
+}
+
+// Hints returns how the database may have made a command fail in its start. It omits what the local copy rules out.
+func (d *Database) Hints() (hints []string) {
+	if config := &d.manager.config; isFull(config.Disk, config.TempDir) {
+		return []string{HintDiskFull}
+	}
+	d.mu.Lock()
+	isNew := len(d.chain) == 0
+	d.mu.Unlock()
+	if isNew {
+		hints = append(hints, hintNew)
+	}
+	if !d.Used() {
+		hints = append(hints, hintUnread)
+	}
+	return append(hints, hintLocked)
+}
+
+// Hint returns how the database may have made the command fail, or "".
+func (e *Edit) Hint() string {
+	switch {
+	case isFull(realDisk{}, e.Path()):
+		return HintDiskFull
+	case !e.HasChanges():
+		return hintLocked
+	default:
+		return ""
+	}
+}
