@@ -116,7 +116,9 @@ func (a *application) run(grant Grant) {
 	var checks sync.WaitGroup
 	checks.Go(func() { a.checkLoop(a.wanted) })
 	if a.Command != nil {
-		a.commandErr = a.Command(Process{Port: a.port(), Terminate: a.wanted, Kill: a.killed, Grant: grant})
+		a.commandErr = a.Command(Process{
+			Port: a.port(), Terminate: a.wanted, Kill: a.killed, LeaderOnly: a.leaderOnly, Grant: grant,
+		})
 		a.confirmExit()
 	} else {
 		<-a.wanted.Done()

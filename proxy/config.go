@@ -139,10 +139,12 @@ type Process struct {
 	Terminate context.Context
 	// Kill is canceled when the application must be killed.
 	Kill context.Context
+	// LeaderOnly means that the run is for one grant of the key. Otherwise it begins with the proxy.
+	LeaderOnly bool
 	Grant
 }
 
-// Grant is what a run of the command gets with the key. It is zero for a run that begins with the proxy.
+// Grant is what a run of the command gets with the key. It is zero without [Process.LeaderOnly].
 type Grant struct {
 	// Lease is the permission to run. The command must be stopped before it expires, even if this process is paused.
 	Lease *holder.Lease

@@ -29,7 +29,7 @@ type instance struct {
 	databases  *tenantdb.Manager // nil without --sqlite
 	staying    context.Context
 
-	// server serves all tenants. It is nil if each tenant has a run of its own.
+	// server serves all tenants. It is nil with leaderOnly.
 	server *appServer
 	// startInApp tells the application to start a key, and is nil if it cannot be told. stopInApp returns when it has
 	// finished with the key.
@@ -54,7 +54,7 @@ type instance struct {
 	metrics *prometheus.Registry
 }
 
-// newInstance begins an instance for server, which is nil if the command runs only on the leader.
+// newInstance begins an instance for server, which is nil with leaderOnly.
 func (p *proxy) newInstance(server *appServer) (*instance, error) {
 	address := p.address(p.serving)
 	advertised, err := p.parseAddress(address)
@@ -79,7 +79,7 @@ func (p *proxy) newInstance(server *appServer) (*instance, error) {
 		startSlots: make(semaphore, maxCallbacks),
 		stopSlots:  make(semaphore, maxCallbacks),
 	}
-	if server == nil {
+	if p.leaderOnly {
 		inst.alive, inst.end = context.WithCancelCause(context.Background())
 		inst.startInApp, inst.stopInApp = p.startCommand, p.stopCommand
 	} else {
@@ -152,7 +152,7 @@ type retirement struct {
 // retireWhenEnded disposes of the leases that the replica keeps when it abandons its keys, at the end of the instance.
 func (inst *instance) retireWhenEnded() {
 	defer close(inst.retirement.done)
-	if inst.server != nil {
+	if !inst.leaderOnly {
 		defer inst.server.upstream.closeIdleConnections()
 	}
 	<-inst.alive.Done()
@@ -166,7 +166,7 @@ func (inst *instance) retireWhenEnded() {
 	defer cancelQuarantine()
 	inst.quarantine.impose(quarantining, inst.suspects())
 	close(inst.retirement.quarantined)
-	if inst.server != nil && inst.Command != nil {
+	if !inst.leaderOnly && inst.Command != nil {
 		inst.retirement.releaseErr = inst.releaseAfterExit()
 	}
 	inst.replica.Holder().Close() // leaves the rest to expire

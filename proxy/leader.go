@@ -18,7 +18,7 @@ import (
 
 // An application that knows nothing of leases loads its state and starts its timers when it starts. So with the fixed
 // key and no callbacks, the command runs only while its replica leads: each grant begins a run, whose start and exit
-// take the place of the two callbacks.
+// take the place of the two callbacks. Every other place that this mode affects tests Config.leaderOnly.
 
 // Why the leader's start is not complete, or has failed; see [startError].
 const (
@@ -218,15 +218,7 @@ func (s *appServer) homePageLoop(ctx context.Context) {
 	}
 }
 
-// runFailure returns a context that ends if the tenant has a run of its own, and the server of that ends.
-func (t *tenant) runFailure() context.Context {
-	if t.run == nil {
-		return context.Background()
-	}
-	return t.server.alive
-}
-
-// runError returns why [tenant.runFailure] has ended.
+// runError returns why the server of the tenant's run has ended.
 func (t *tenant) runError() error {
 	cause := context.Cause(t.server.alive)
 	if errors.Is(cause, errExited) || errors.Is(cause, errHung) {
@@ -234,6 +226,9 @@ func (t *tenant) runError() error {
 	}
 	return startError{hintPortClosed, cause}
 }
+
+// mayBeRunning reports whether the tenant's run has begun, and is not known to be over.
+func (t *tenant) mayBeRunning() bool { return t.run != nil && !t.run.exited.Load() }
 
 func failedStart(hint string, cause error) error {
 	return fmt.Errorf("%w: %w", errStartFailed, startError{hint, cause})

@@ -86,7 +86,7 @@ func (p *proxy) beginInstance(server *appServer) (*instance, error) {
 	p.listening.Store(true)
 	p.decideHealth(0)
 	fields := []any{"address", inst.replica.Address()}
-	if server != nil {
+	if !p.leaderOnly {
 		fields = append(fields, "upstream", server.app.address)
 	}
 	maxRequests := min(int64(p.limits.Requests), p.limits.RequestBytes/requestBytes)

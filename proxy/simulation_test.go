@@ -233,7 +233,7 @@ func (r *replica) listen() (net.Listener, *http.Server) {
 
 // runApplication closes its port at SIGTERM, and exits when its handlers have returned.
 func (r *replica) runApplication(p proxy.Process) error {
-	if p.Lease != nil {
+	if p.LeaderOnly {
 		return r.runLeader(p)
 	}
 	listener, server := r.listen()

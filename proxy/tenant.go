@@ -27,7 +27,7 @@ type tenant struct {
 	header       http.Header        // added to each of its requests and callbacks
 	database     *tenantdb.Database // nil without --sqlite
 	server       *appServer         // gets its requests
-	run          *application       // nil unless the command runs only for this epoch
+	run          *application       // with leaderOnly, the run for this epoch, once it has begun
 	unknownToApp chan struct{}      // a request signals it if the application does not know the key (421)
 	cuts         cutRecord          // when a connection last closed in the middle of a response
 }
@@ -107,7 +107,7 @@ func (inst *instance) stopKey(_ context.Context, l *holder.Lease, t *tenant) err
 // closeTenant stores the tenant's last commits. If its run may not be over, it then makes the lease expire.
 func (inst *instance) closeTenant(ctx context.Context, t *tenant) {
 	inst.closeDatabase(ctx, t)
-	if t.run != nil && !t.run.exited.Load() {
+	if inst.leaderOnly && t.mayBeRunning() {
 		inst.end(errExitUnknown)
 	}
 }
@@ -133,8 +133,12 @@ func (inst *instance) noteFenceDuringStop() {
 // application has ended or has forgotten the key, or the database has failed. The key must then start again, at a new
 // epoch.
 func (inst *instance) watchKey(ctx context.Context, _ *holder.Lease, t *tenant) error {
+	var runEnded <-chan struct{}
+	if inst.leaderOnly {
+		runEnded = t.server.alive.Done()
+	}
 	select {
-	case <-t.runFailure().Done():
+	case <-runEnded:
 		return t.runError()
 	case <-t.unknownToApp:
 		return errUnknownKey

@@ -204,7 +204,7 @@ func (a *app) proxiedCommand(args []string, maxPause time.Duration) func(proxy.P
 			Grace: 100 * time.Millisecond,
 		}
 		var permission supervisor.Lease = supervisor.Watchdog(maxPause)
-		if p.Lease != nil {
+		if p.LeaderOnly {
 			permission = p.Lease
 			command.Env = append(withDatabase(command.Env, p.Database), envName("epoch")+"="+fmt.Sprint(p.Lease.Epoch()))
 			command.Margin, command.Grace = p.Margin, p.Margin/2 // as in "leasenode lock"
