@@ -90,7 +90,11 @@ func (p *proxy) newInstance(server *appServer) (*instance, error) {
 		inst.startInApp, inst.stopInApp = inst.callStart, inst.callStop
 	}
 
-	inst.replica, err = ondemand.New(p.cluster, inst.replicaConfig(address))
+	config := inst.replicaConfig(address)
+	if p.leaderOnly {
+		config.Start, config.Work = p.countingFailures(config.Start), p.countingFailures(config.Work)
+	}
+	inst.replica, err = ondemand.New(p.cluster, config)
 	if err != nil {
 		return nil, err
 	}

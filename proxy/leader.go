@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/proxy/internal/core"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
@@ -229,6 +230,18 @@ func (t *tenant) runError() error {
 
 // mayBeRunning reports whether the tenant's run has begun, and is not known to be over.
 func (t *tenant) mayBeRunning() bool { return t.run != nil && !t.run.exited.Load() }
+
+// countingFailures wraps a hook of the leader's key. The replica's own metrics start over with each instance, so they
+// would miss a command whose exits are unproved.
+func (p *proxy) countingFailures(hook ondemand.Hook[tenant]) ondemand.Hook[tenant] {
+	return func(ctx context.Context, l *holder.Lease, t *tenant) error {
+		err := hook(ctx, l, t)
+		if err != nil && p.interruption(l) == nil {
+			p.metrics.commandFailures.Inc()
+		}
+		return err
+	}
+}
 
 func failedStart(hint string, cause error) error {
 	return fmt.Errorf("%w: %w", errStartFailed, startError{hint, cause})

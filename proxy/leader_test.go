@@ -385,3 +385,25 @@ func TestLeaderThatClosesItsPortIsToldOfHealth(t *testing.T) {
 		require.Contains(s, leader.log.String(), "set --health")
 	})
 }
+
+func TestLeaderFailuresAreCountedAcrossInstances(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.config.Keys, s.config.Keyless, s.hidesProcesses = []string{"main"}, nil, true
+		setStep(&s.program.start, func(run *leaderRun) error {
+			if run.Lease.Epoch() == 1 {
+				return errKilled
+			}
+			return nil
+		})
+		r := s.start()
+		time.Sleep(time.Minute)
+		s.currentRun().crash(errKilled)
+		time.Sleep(time.Minute)
+		r.store.Partition() // a fence is no fault of the command
+		time.Sleep(s.config.TTL)
+		r.store.Heal()
+		time.Sleep(time.Minute)
+		require.Len(s, s.runs(), 4)
+		require.Contains(s, r.get(":81/metrics"), "\nleasenode_proxy_command_failures_total 2\n")
+	})
+}

@@ -31,9 +31,10 @@ func (p *proxy) metricsHandler() http.Handler {
 // processMetrics are the metrics that outlive a restart of the application.
 type processMetrics struct {
 	*prometheus.Registry
-	requests  prometheus.Counter
-	failures  *prometheus.CounterVec
-	ownerWait prometheus.Histogram
+	requests        prometheus.Counter
+	failures        *prometheus.CounterVec
+	ownerWait       prometheus.Histogram
+	commandFailures prometheus.Counter
 }
 
 func newProcessMetrics(verdict func() health.Verdict) processMetrics {
@@ -59,6 +60,10 @@ func newProcessMetrics(verdict func() health.Verdict) processMetrics {
 			Name:    "leasenode_proxy_owner_wait_seconds",
 			Help:    "Time that requests waited for an owner, unless their key was being served locally.",
 			Buckets: prometheus.ExponentialBuckets(0.001, 2, 16),
+		}),
+		commandFailures: factory.NewCounter(prometheus.CounterOpts{
+			Name: "leasenode_proxy_command_failures_total",
+			Help: "Starts and runs of the leader's command that have failed.",
 		}),
 	}
 	// Every series starts at 0, or rate() would miss its first errors.

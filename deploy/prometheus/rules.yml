@@ -363,6 +363,14 @@ groups:
           summary: 'Proxy {{ $labels.instance }} of {{ $labels.job }} keeps restarting'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyrestarts
 
+      # The key moves with each failure. The window has room for three starts that reach the default --start-timeout.
+      - alert: LeasenodeProxyCommandRestarts
+        expr: sum by (job) (increase(leasenode_proxy_command_failures_total[20m])) >= 3
+        labels: {severity: critical}
+        annotations:
+          summary: 'The command of {{ $labels.job }} keeps restarting'
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxycommandrestarts
+
       # An eviction is intended, as in "leasenode database import".
       - alert: LeasenodeProxyFenced
         expr: |
@@ -415,6 +423,14 @@ groups:
         annotations:
           summary: 'Proxy {{ $labels.instance }} of {{ $labels.job }} takes over 10 s for a tenth of its restores: requests fail after 30 s'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyrestoresslow
+
+      - alert: LeasenodeProxyStandbyFailing
+        expr: leasenode_proxy_sqlite_standby_failing == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Standby {{ $labels.instance }} of {{ $labels.job }} cannot keep its copy of the database: a takeover will be slow, or fail'
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxystandbyfailing
 
       - alert: LeasenodeProxyDatabasesUnused
         expr: increase(leasenode_proxy_sqlite_unused_total[15m]) > 0

@@ -1048,6 +1048,45 @@ tests:
               summary: 'Proxy a of notes keeps restarting'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyrestarts
 
+  - name: LeasenodeProxyCommandRestarts adds up the replicas, and ignores two failures
+    interval: 1m
+    input_series:
+      - series: 'leasenode_proxy_command_failures_total{job="wiki",instance="a"}'
+        values: '0x20 1x9 2x30'
+      - series: 'leasenode_proxy_command_failures_total{job="wiki",instance="b"}'
+        values: '0x25 1x35'
+    alert_rule_test:
+      - eval_time: 29m
+        alertname: LeasenodeProxyCommandRestarts
+        exp_alerts: []
+      - eval_time: 32m
+        alertname: LeasenodeProxyCommandRestarts
+        exp_alerts:
+          - exp_labels: {severity: critical, job: wiki}
+            exp_annotations:
+              summary: 'The command of wiki keeps restarting'
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxycommandrestarts
+      - eval_time: 55m
+        alertname: LeasenodeProxyCommandRestarts
+        exp_alerts: []
+
+  - name: LeasenodeProxyStandbyFailing ignores a short failure
+    interval: 1m
+    input_series:
+      - series: 'leasenode_proxy_sqlite_standby_failing{job="wiki",instance="a"}'
+        values: '0 1x3 0x4 1x10'
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: LeasenodeProxyStandbyFailing
+        exp_alerts: []
+      - eval_time: 18m
+        alertname: LeasenodeProxyStandbyFailing
+        exp_alerts:
+          - exp_labels: {severity: warning, job: wiki, instance: a}
+            exp_annotations:
+              summary: 'Standby a of wiki cannot keep its copy of the database: a takeover will be slow, or fail'
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxystandbyfailing
+
   - name: LeasenodeProxyFenced ignores evictions
     interval: 1m
     input_series:
