@@ -22,7 +22,7 @@ const (
 	// A refused lock leaves no trace in the files, so this hint goes by what the command has printed.
 	hintLocked = `if it reports "database is locked", it asks for an exclusive lock or to leave WAL mode, ` +
 		"and can have neither; for Prisma, set PRISMA_SCHEMA_DISABLE_ADVISORY_LOCK=1"
-	hintUnread = "it has not read its database, for which it must run as the proxy's user"
+	hintUnread = "if it cannot open its database, run it as the proxy's user"
 	hintNew    = `the database is new; if the application needs an existing one, run "leasenode database import"`
 )
 
