@@ -161,7 +161,8 @@ func TestHelpNamesEnvironment(t *testing.T) {
 			"advertise", "callback", "capacity", "client-timeout", "drain-timeout", "grace-period",
 			"hang-timeout", "health", "idle-timeout", "key", "keyless", "listen", "listen-tls-ca",
 			"listen-tls-cert", "listen-tls-key", "log-format", "log-level", "metrics-addr", "no-balance",
-			"service", "shutdown-delay", "sqlite", "sqlite-retention", "sqlite-timeout", "ttl", "upstream",
+			"service", "shutdown-delay", "sqlite", "sqlite-link", "sqlite-retention", "sqlite-timeout",
+			"start-timeout", "ttl", "upstream",
 		},
 		"leasenode serve": {
 			"allowed-hosts", "api-addr", "api-listen", "calls-mib", "client-connections", "cluster", "data-dir",
