@@ -32,7 +32,7 @@ func databases() []Mutant {
 		{
 			Name:    "leader-start-stored-in-part",
 			Rule:    "a leader's start is stored together or never",
-			Edits:   []Edit{{File: "proxy/tenant.go", Old: "databases.OpenTentativelyInWAL", New: "databases.Open"}},
+			Edits:   []Edit{{File: "proxy/leader.go", Old: "databases.OpenTentativelyInWAL", New: "databases.Open"}},
 			Package: pkg,
 			Test:    "TestLeaderStartIsStoredTogetherOrNever",
 		},
