@@ -172,9 +172,7 @@ func (m *Manager) Prefetch(ctx context.Context, key string) {
 	done := make(chan struct{})
 	started := m.goUnlessClosed(func() {
 		defer close(done)
-		if err := m.prefetch(ctx, wanted, t); err == nil {
-			m.config.Log.Debug("prefetched the database", "key", key)
-		} else if ctx.Err() == nil {
+		if err := m.prefetch(ctx, wanted, t); err != nil && ctx.Err() == nil {
 			m.config.Log.Debug("cannot prefetch the database", "key", key, "error", err)
 		}
 	})
@@ -241,10 +239,14 @@ func (m *Manager) refresh(ctx context.Context, t tenant, entry *cached) error {
 			return err
 		}
 		chain, err = r.restore(ctx, l.Catalog, head)
-		if err == nil {
-			entry.chain, entry.restored = chain, entry.dir.Seal(head)
+		if err != nil {
+			return err
 		}
-		return err
+		if head != entry.restored.Version {
+			m.config.Log.Debug("prefetched the database", "key", t.key, "bytes", catalog.Bytes(chain))
+		}
+		entry.chain, entry.restored = chain, entry.dir.Seal(head)
+		return nil
 	})
 	if err == nil && len(r.corrupt) > 0 {
 		return r.corrupt[0]

@@ -122,7 +122,8 @@ func (m *Manager) restore(ctx context.Context, d *Database, a acceptance) error 
 	}
 	entry := m.cache.take(held.Key())
 	if len(entry.chain) > 0 {
-		d.log.Debug("found the database in the cache", "version", entry.restored.Version)
+		d.log.Debug("found the database in the cache",
+			"bytes", catalog.Bytes(entry.chain), "prefetched", !entry.restored.Version.IsZero())
 	}
 	entry.moveTo(dir)
 	r := restorer{tenant: d.tenant, dir: dir, present: entry.restored}
