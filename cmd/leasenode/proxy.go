@@ -62,7 +62,7 @@ SIGHUP reloads the certificates.`,
 		Example: `  leasenode proxy --service orders --listen :8080 --key '/tenants/{key}/' --keyless /login -- node app.js
   leasenode proxy --service notes --listen :8080 --key '/tenants/{key}/' --sqlite s3://bucket/notes -- python app.py
   leasenode proxy --service orders --listen :8080 --key 'X-Tenant: {key}' --upstream 127.0.0.1:3000
-  leasenode proxy --service wiki --listen :8080 --key main --sqlite s3://bucket/wiki -- node app.js`,
+  leasenode proxy --service wiki --listen :8080 --key main --health /healthz --sqlite s3://bucket/wiki -- node app.js`,
 	}
 
 	flags := cmd.Flags()

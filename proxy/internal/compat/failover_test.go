@@ -149,8 +149,13 @@ func (f *failover) startLeaderReplica(slot int) {
 func (f *failover) startSidecarReplica(slot int) {
 	proxy, server := f.commands(slot)
 	execute, upstream := f.newHost(slot), f.slots[slot].upstreamAddr
-	sidecar := execute("server", fmt.Sprintf(`export PORT=%s LEASENODE_DATABASE="$PWD/imported/%s"; exec %s`,
-		f.port(upstream), filepath.Base(f.server.database), server))
+	setup := fmt.Sprintf(`export PORT=%s LEASENODE_DATABASE="$PWD/imported/%s"`,
+		f.port(upstream), filepath.Base(f.server.database))
+	if before, after, hasLink := strings.Cut(proxy, "--sqlite-link "+f.server.database); hasLink {
+		proxy = before + after
+		setup += `; . "$SCRIPT"; set_database`
+	}
+	sidecar := execute("server", setup+"; exec "+server)
 	f.t.Cleanup(func() { killGroup(sidecar) })
 	f.sidecars[slot] = sidecar
 	f.replicas[slot].Process = execute("proxy", proxy+" --upstream "+upstream)

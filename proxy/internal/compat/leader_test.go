@@ -20,6 +20,7 @@ import (
 //   - install, which creates an installation in the working directory, and prints the headers of a user's requests.
 //     It may use $PORT, and $SHARED for the files that all hosts share.
 //   - configure, which applies the guide's settings, if it has any, from standard input.
+//   - set_database, if the guide has --sqlite-link. It makes the control use $LEASENODE_DATABASE instead of that path.
 //   - set_timer, which precedes each run of the command, and has it append "tick PID" to $JOURNAL every second.
 type server struct {
 	name string

@@ -38,7 +38,7 @@ func NewMetrics(r prometheus.Registerer) *Metrics {
 		}),
 		uploadFailures: factory.NewCounter(prometheus.CounterOpts{
 			Name: "leasenode_proxy_sqlite_upload_failures_total",
-			Help: "Failed attempts to upload, compact or delete, because of the store or the local disk.",
+			Help: "Failed attempts to upload, compact or delete, because of the store or the local disk, and vanished objects.",
 		}),
 		restoreFailures: factory.NewCounter(prometheus.CounterOpts{
 			Name: "leasenode_proxy_sqlite_restore_failures_total",

@@ -40,4 +40,6 @@ install() {
 
 configure() { cat >>custom/conf/app.ini; }
 
+set_database() { printf '[database]\nPATH = %s\n' "$LEASENODE_DATABASE" >>custom/conf/app.ini; }
+
 set_timer() { sed -i "s/^PREFIX *=.*/PREFIX = \"tick $$ \"/" custom/conf/app.ini; }
