@@ -255,9 +255,18 @@ func TestHistoryKeepsTheVersionBeforeAnEpoch(t *testing.T) {
 	require.Less(t, len(w.History()), 400, "the history is thinned")
 }
 
-// A rolling deployment moves the old release twice. The new one then crashes every second, and is later replaced.
+// A rolling deployment moves the old release twice. The new one then keeps crashing, and is later replaced.
 func TestHistoryKeepsTheVersionBeforeACrashLoop(t *testing.T) {
-	for name, commitBytes := range map[string]int64{"small commits": 8 << 10, "history never fits": databaseBytes} {
+	for name, test := range map[string]struct {
+		commitBytes  int64
+		crashAfter   time.Duration
+		failedStarts uint64 // before each long run
+	}{
+		"quick crashes":      {8 << 10, time.Second, 0},
+		"slow crashes":       {8 << 10, 30 * time.Second, 0},
+		"failed starts":      {8 << 10, 30 * time.Second, 10_000},
+		"history never fits": {databaseBytes, time.Second, 0},
+	} {
 		t.Run(name, func(t *testing.T) {
 			w := &writer{retention: 48 * time.Hour, now: time.Unix(1e9, 0)}
 			run := func(writes int, interval time.Duration) {
@@ -268,17 +277,19 @@ func TestHistoryKeepsTheVersionBeforeACrashLoop(t *testing.T) {
 				}
 			}
 			for range 4 {
+				w.epoch += test.failedStarts
 				run(100, 5*time.Minute)
 				run(40, 500*time.Millisecond)
+				run(40, 50*time.Millisecond)
 			}
 			before, deployedAt := w.Head(), w.now
 			isKept := func() bool {
 				return slices.ContainsFunc(w.History(), func(f catalog.File) bool { return f.Version == before })
 			}
-			for range testsize.Pick(2000, 300) {
+			for range testsize.Pick(1000, 300) {
 				w.move(t)
-				w.now = w.now.Add(time.Second)
-				w.store(w.next(commitBytes))
+				w.now = w.now.Add(test.crashAfter)
+				w.store(w.next(test.commitBytes))
 				w.write()
 				w.Catalog = w.Without(w.Garbage(w.now, w.retention))
 			}

@@ -26,9 +26,13 @@ const (
 // import, a command or a migration, which is what an operator most often needs back.
 const retainedOrigins = 8
 
-// retainedRuns is how many of the epochs that have run longest keep their last version, whatever space that takes. A
-// release that keeps crashing has any number of short epochs, which must not displace the version from before it.
-const retainedRuns = 16
+// A release that keeps crashing has any number of short epochs, which must not displace the version from before it.
+// So the retainedRuns epochs that have run longest keep their last version, whatever space that takes. So do the next
+// retainedMoves after each, because a rolling deployment can move the old release among its replicas first.
+const (
+	retainedRuns  = 16
+	retainedMoves = 4
+)
 
 // A density says how much history is retained: the interval between retained versions is their age divided by
 // the density. At a density of 4, the versions of an hour ago are up to 15 minutes apart, and those of a day ago
@@ -72,31 +76,36 @@ type thinning struct {
 	runEnds   []Version // see retainedRuns
 }
 
-// longestRuns returns the last versions of the past epochs that have run longest, among those within the retention.
-//
-// A run is measured from the last version of the previous epoch in the history. If epochs in between were thinned out,
-// it gets only its share of that time.
-func (t thinning) longestRuns(history []File) []Version {
-	runs := map[Version]time.Duration{}
+// longestRuns returns the last versions of the past epochs that have run longest, among those within the retention,
+// and of the epochs just after them.
+func (t thinning) longestRuns(history []File) (retained []Version) {
+	var ends []Version
+	runs := map[int]time.Duration{} // by index in ends
 	lifetimes := t.lifetimes(history)
-	previous := -1
+	first := 0 // of the current epoch
 	for i := range len(history) - 1 {
 		v, l := history[i].Version, lifetimes[i]
 		if history[i+1].Version.Epoch == v.Epoch {
 			continue
 		}
 		run := t.now.Sub(l.storedAt) // the oldest began at an unknown time, so it outranks the others
-		if previous >= 0 {
-			epochs := max(1, int64(v.Epoch.Lease)-int64(history[previous].Version.Epoch.Lease))
-			run = l.storedAt.Sub(lifetimes[previous].storedAt) / time.Duration(epochs)
+		if first > 0 {
+			// Epochs in between may have been thinned out, so it gets only its share of the time since the previous one.
+			epochs := max(1, int64(v.Epoch.Lease)-int64(history[first-1].Version.Epoch.Lease))
+			share := l.storedAt.Sub(lifetimes[first-1].storedAt) / time.Duration(epochs)
+			run = max(share, l.storedAt.Sub(lifetimes[first].storedAt))
 		}
 		if run > 0 && t.now.Sub(l.replacedAt) < t.retention {
-			runs[v] = run
+			runs[len(ends)] = run
 		}
-		previous = i
+		ends = append(ends, v)
+		first = i + 1
 	}
-	longestFirst := func(v, w Version) int { return cmp.Or(cmp.Compare(runs[w], runs[v]), w.Compare(v)) }
-	return slices.SortedFunc(maps.Keys(runs), longestFirst)[:min(len(runs), retainedRuns)]
+	longestFirst := func(i, j int) int { return cmp.Or(cmp.Compare(runs[j], runs[i]), cmp.Compare(j, i)) }
+	for _, i := range slices.SortedFunc(maps.Keys(runs), longestFirst)[:min(len(runs), retainedRuns)] {
+		retained = append(retained, ends[i:min(len(ends), i+1+retainedMoves)]...)
+	}
+	return retained
 }
 
 // files returns the files that restore the head and the retained versions. It goes from the newest to the oldest,
