@@ -137,7 +137,7 @@ func databases() []Mutant {
 		{
 			Name:    "database-deleted-without-an-audit",
 			Rule:    "local files are deleted only when the store is known to have them",
-			Edits:   []Edit{{File: tenantdb + "/vanished.go", Old: "return l.lacks(chain), nil", New: "return nil, nil"}},
+			Edits:   []Edit{{File: tenantdb + "/vanished.go", Old: "return l.lacks(chain)", New: "return nil"}},
 			Package: "./" + tenantdb,
 			Test:    "TestCloseStoresVanishedFilesAgain",
 		},

@@ -155,9 +155,9 @@ func (m *Manager) takeFiles(from local.Dir, chain []catalog.File) (cached, error
 	return cached{dir: dir, chain: chain}, nil
 }
 
-// keepIfLarge adds files to the cache if that would save time, and otherwise deletes them.
-func (m *Manager) keepIfLarge(key string, files cached) {
-	if catalog.Bytes(files.chain) > minCachedBytes {
+// keepIfUseful adds files to the cache if that would save time, or if they are a standby's. Otherwise it deletes them.
+func (m *Manager) keepIfUseful(key string, files cached) {
+	if catalog.Bytes(files.chain) > minCachedBytes || (m.standby.Load() && len(files.chain) > 0) {
 		m.addToCache(key, files)
 	} else {
 		files.remove()
@@ -231,8 +231,8 @@ func (m *Manager) refresh(ctx context.Context, t tenant, entry *cached) error {
 			return err
 		}
 		head := l.Head()
-		if head.IsZero() { // an erasure removes the entry by itself, and otherwise it may be the only copy
-			return nil
+		if err := l.checkReaches(entry.chain, m.floor(t.key)); err != nil || head.IsZero() {
+			return err
 		}
 		chain, _ := l.Chain(head)
 		if err := m.makeRoom(chain, entry.dir); err != nil {

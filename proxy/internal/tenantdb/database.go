@@ -193,16 +193,20 @@ func (d *Database) storeAndDiscard(ctx context.Context) error {
 func (d *Database) discard() {
 	d.fail(errClosed)
 	d.tasks.Wait()
-	files, takeErr := d.manager.takeFiles(d.copy.Dir, d.chain)
-	if err := errors.Join(takeErr, d.copy.Close()); err != nil {
-		d.log.Error("cannot discard the local copy", "error", err)
-	}
+	m := d.manager
+	invalidateErr := d.copy.Invalidate() // first, because takeFiles needs a little space
+	files, err := m.takeFiles(d.copy.Dir, d.chain)
 	switch cause := context.Cause(d.usable); {
-	case len(files.chain) == 0 || cause == errForgotten:
+	case len(d.chain) == 0 || cause == errForgotten:
 		files.remove()
+	case err != nil:
+		err = m.audit(d.wanted, d.tenant, cached{dir: d.copy.Dir, chain: d.chain})
 	case cause == errClosed:
-		d.awaitAudit = d.manager.dispose(d.tenant, files, func(c cached) { d.manager.keepIfLarge(d.lease.Key(), c) })
+		d.awaitAudit = m.dispose(d.tenant, files, func(c cached) { m.keepIfUseful(d.lease.Key(), c) })
 	default: // the files may be damaged, or fill the disk
-		d.manager.dispose(d.tenant, files, cached.remove)
+		m.dispose(d.tenant, files, cached.remove)
+	}
+	if err := errors.Join(invalidateErr, err, d.copy.Remove()); err != nil {
+		d.log.Error("cannot discard the local copy", "error", err)
 	}
 }

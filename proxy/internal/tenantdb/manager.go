@@ -65,8 +65,8 @@ type Manager struct {
 	stop             context.CancelCauseFunc
 	tasks            sync.WaitGroup
 
-	standby      atomic.Bool // [Manager.Standby] was called
-	standbyFails atomic.Bool // its latest refresh has failed
+	standby        atomic.Bool                    // [Manager.Standby] was called
+	standbyFailure atomic.Pointer[standbyFailure] // nil unless its latest refresh has failed
 
 	misfits   misfits
 	scratch   []byte        // what CheckDisk writes
@@ -119,6 +119,7 @@ func NewManager(c Config) (*Manager, error) {
 		checked:    make(chan struct{}, 1),
 	}
 	m.untilAbandon, m.abandon = context.WithCancelCause(ctx)
+	m.disposals.listed = make(chan struct{}, 1)
 	m.disposals.listing, m.disposals.stopListing = context.WithCancelCause(context.Background())
 	m.tasks.Go(func() { repeatCheck(ctx, m.checkManifest) })
 	m.tasks.Go(func() { repeatCheck(ctx, c.Store.checkRecord) })
@@ -218,6 +219,7 @@ func (m *Manager) Close() error {
 	m.stop(errClosed)
 	m.mu.Unlock()
 	m.tasks.Wait()
+	m.disposeStandbyCopy()
 	return errors.Join(m.disposals.wait(), m.workspace.Close())
 }
 

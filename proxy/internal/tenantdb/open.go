@@ -132,11 +132,20 @@ func (m *Manager) restore(ctx context.Context, d *Database, a acceptance) error 
 	if IsDiskFull(err) && m.emptyCache() {
 		err = withRelisting(download)
 	}
+	if errors.Is(err, ErrCorrupt) && len(entry.chain) > 0 { // the cache may have what the store has lost
+		err = m.audit(ctx, d.tenant, cached{dir: dir, chain: entry.chain})
+		if errors.Is(err, errForgotten) {
+			entry.chain, err = nil, nil
+		}
+		if err == nil {
+			err = withRelisting(download)
+		}
+	}
 	// If the lease was lost, the next owner may have deleted files that this restore needed. That looks like
 	// corruption, so report the lost lease instead.
 	if err := cmp.Or(held.Check(), err); err != nil {
 		if files, takeErr := m.takeFiles(dir, entry.chain); takeErr == nil && !IsDiskFull(err) {
-			m.keepIfLarge(held.Key(), files) // for the next attempt
+			m.keepIfUseful(held.Key(), files) // for the next attempt
 		} else {
 			files.remove()
 		}
@@ -184,10 +193,10 @@ func (d *Database) download(ctx context.Context, r *restorer, a acceptance, cach
 	head := listed.Head()
 	chain, err := listed.Chain(head)
 	if err != nil {
-		if err := d.fillGap(ctx, r.dir, cachedFiles); err != nil {
-			d.log.Error("cannot upload a vanished object from the cache", "error", err)
-		}
-		return gapError{err} // so list again
+		return gapError{err}
+	}
+	if err := d.objects.checkReaches(cachedFiles, d.tenant.store.epoch(d.lease.ForgottenAtEpoch())); err != nil {
+		return err
 	}
 	if catalog.Bytes(chain) > minCachedBytes {
 		d.manager.trimCache(restoreGrowth * catalog.Bytes(chain))

@@ -2,6 +2,7 @@ package tenantdb
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -25,36 +26,59 @@ func (m *Manager) Standby(ctx context.Context, key string) {
 	t := m.config.Store.tenant(key)
 	warnings := rate.Sometimes{Interval: warningInterval}
 	for interval := time.Duration(0); sleep(ctx, interval); {
-		refreshing, cancel := context.WithCancel(m.untilNextAbandon())
-		unbind := context.AfterFunc(ctx, cancel)
-		err := m.prefetch(refreshing, refreshing, t)
-		unbind()
-		cancel()
-
-		failedBefore := m.standbyFails.Swap(err != nil)
-		switch {
-		case ctx.Err() != nil:
-		case err != nil:
-			interval = min(2*max(interval, standbyInterval), maxStandbyInterval)
-			m.config.Metrics.standbyFailing.Set(1)
-			warnings.Do(func() {
-				m.config.Log.Warn("cannot keep a copy of the database, so a takeover will be slower, or fail",
-					"key", key, "error", err)
-			})
-		default:
+		err := m.refreshStandby(ctx, t)
+		if err == nil || ctx.Err() != nil {
 			interval = standbyInterval
-			m.config.Metrics.standbyFailing.Set(0)
-			if failedBefore {
-				m.config.Log.Info("the copy of the database is current again", "key", key)
-			}
+			continue
 		}
+		interval = min(2*max(interval, standbyInterval), maxStandbyInterval)
+		warnings.Do(func() {
+			m.config.Log.Warn("cannot keep a copy of the database, so a takeover will be slower, or fail",
+				"key", key, "error", err)
+		})
+	}
+}
+
+// refreshStandby prefetches t, and records the outcome unless ctx has ended.
+func (m *Manager) refreshStandby(ctx context.Context, t tenant) error {
+	refreshing, cancel := context.WithCancel(m.untilNextAbandon())
+	defer cancel()
+	unbind := context.AfterFunc(ctx, cancel)
+	defer unbind()
+	err := m.prefetch(refreshing, refreshing, t)
+	switch {
+	case ctx.Err() != nil:
+	case err != nil:
+		m.standbyFailure.Store(&standbyFailure{t, err})
+		m.config.Metrics.standbyFailing.Set(1)
+	case m.standbyFailure.Load() != nil:
+		m.standbyFailure.Store(nil)
+		m.config.Metrics.standbyFailing.Set(0)
+		m.config.Log.Info("the copy of the database is current again", "key", t.key)
+	}
+	return err
+}
+
+type standbyFailure struct {
+	tenant tenant
+	err    error
+}
+
+// disposeStandbyCopy treats a standby's copy as an owner's if the store has lost an object, since it may be the only one.
+func (m *Manager) disposeStandbyCopy() {
+	failure := m.standbyFailure.Load()
+	if failure == nil || !errors.Is(failure.err, ErrCorrupt) {
+		return
+	}
+	if entry := m.cache.take(failure.tenant.key); len(entry.chain) > 0 {
+		m.dispose(failure.tenant, entry, cached.remove)
 	}
 }
 
 // checkManifest is [Store.checkManifest], except that a standby reads the manifest less often.
 func (m *Manager) checkManifest(ctx context.Context) error {
 	store := m.config.Store
-	isListing := m.standby.Load() && !m.standbyFails.Load() && len(m.databases()) == 0
+	isListing := m.standby.Load() && m.standbyFailure.Load() == nil && len(m.databases()) == 0
 	if isListing && store.bound.clock.Monotonic() < time.Duration(store.bound.confirmedAt.Load())+standbyManifestInterval {
 		return nil
 	}

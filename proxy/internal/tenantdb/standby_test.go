@@ -21,7 +21,7 @@ func (s *service) startStandby(changes ...func(*Config)) *replica {
 }
 
 func (r *replica) refreshCopy() error {
-	return r.prefetch(r.t.Context(), r.t.Context(), r.config.Store.tenant(acme))
+	return r.refreshStandby(r.t.Context(), r.config.Store.tenant(acme))
 }
 
 func (r *replica) cachedCopy() cached {
@@ -111,14 +111,31 @@ func TestStandbyForgetsAStray(t *testing.T) {
 	require.Equal(t, "a", r.start(acme).notes())
 }
 
-func TestStandbyReportsAMissingObjectAndStoresItAtTheTakeover(t *testing.T) {
-	s := newService(t)
-	o := s.replica().start(acme).grow(largeBytes).write("a", "b")
-	r := s.startStandby()
-	require.NoError(t, os.Remove(s.dir+"/"+o.tenant.fileName(o.chain[0])))
-	require.ErrorIs(t, r.refreshCopy(), ErrCorrupt)
-	require.Equal(t, "ab", r.start(acme).notes())
-	require.Equal(t, "ab", s.replica().start(acme).notes())
+// The leader's host is lost, so the standby has the only copy.
+func TestStandbyReportsVanishedObjectsAndStoresThemAgain(t *testing.T) {
+	for name, vanished := range map[string]func(owner) []string{
+		"snapshot":    func(o owner) []string { return []string{o.tenant.fileName(o.chain[0])} },
+		"last upload": func(o owner) []string { return []string{o.tenant.fileName(o.chain[1])} },
+		"directory":   func(o owner) []string { return []string{o.tenant.dir} },
+		"everything":  func(o owner) []string { return []string{o.tenant.dir, o.tenant.indexName()} },
+	} {
+		for event, cause := range map[string]func(*replica){
+			"takeover": func(r *replica) { require.Equal(r.t, "ab", r.start(acme).notes()) },
+			"shutdown": func(r *replica) { require.NoError(r.t, r.Close()) },
+		} {
+			t.Run(name+" before a "+event, func(t *testing.T) {
+				s := newService(t)
+				o := s.replica().start(acme).write("a", "b")
+				r := s.startStandby()
+				for _, name := range vanished(o) {
+					require.NoError(t, os.RemoveAll(s.dir+"/"+name))
+				}
+				require.ErrorIs(t, r.refreshCopy(), ErrCorrupt)
+				cause(r)
+				require.Equal(t, "ab", s.replica().start(acme).notes())
+			})
+		}
+	}
 }
 
 // An ordinary entry would be evicted, and a standby would then download the database again and again.

@@ -1,6 +1,7 @@
 package tenantdb
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/local"
@@ -23,32 +26,45 @@ const (
 	auditInterval = time.Hour
 	// maxAudits limits the listings in progress, which must leave connections to the tenants that are served.
 	maxAudits = 32
-	// auditRetryLimit is how long a listing is retried. It can be short, because it is repeated later.
+	// auditRetryLimit is how long a listing is retried, which is repeated later anyway. It is also how long a process
+	// that exits waits for a store that lists nothing.
 	auditRetryLimit = 5 * time.Second
 	// maxAuditWait is how long a key that stops waits for its audit, which then continues in the background.
 	maxAuditWait = 2 * time.Second
 )
 
-// findVanished returns the files of a stored chain that the store lacks.
-func (m *Manager) findVanished(ctx context.Context, t tenant, chain []catalog.File) ([]catalog.File, error) {
+// checkReaches returns a [gapError] if the store has lost the end of a chain that it once had. A later epoch may have
+// excluded that as a late upload, and the epochs up to floor are erased.
+func (l listing) checkReaches(chain []catalog.File, floor catalog.Epoch) error {
+	if len(chain) == 0 {
+		return nil
+	}
+	last := chain[len(chain)-1].Version
+	isReplaced := l.Epoch().After(last.Epoch) || !last.Epoch.After(floor)
+	if isReplaced || l.Head().Compare(last) >= 0 {
+		return nil
+	}
+	return gapError{catalog.MissingError(last)}
+}
+
+// listForAudit lists a tenant's directory, when it is that audit's turn.
+func (m *Manager) listForAudit(ctx context.Context, t tenant) (listing, error) {
 	if err := m.auditing.Acquire(ctx, 1); err != nil {
-		return nil, context.Cause(ctx)
+		return listing{}, context.Cause(ctx)
 	}
 	defer m.auditing.Release(1)
-	ctx, cancel := context.WithTimeout(objects.WithRetryLimit(ctx, auditRetryLimit), max(m.config.Timeout, DefaultTimeout))
-	defer cancel()
-	l, err := t.listDir(ctx, catalog.Epoch{})
-	if !chain[0].Version.Epoch.After(m.floor(t.key)) { // it was erased on purpose
-		return nil, nil
+	return t.listDir(objects.WithRetryLimit(ctx, auditRetryLimit), catalog.Epoch{})
+}
+
+// lost returns the files of a chain that the store lacks, unless it can restore that version or its replacement.
+func (l listing) lost(chain []catalog.File) []catalog.File {
+	l.Files = slices.DeleteFunc(slices.Clone(l.Files), func(f catalog.File) bool {
+		return slices.ContainsFunc(chain, func(g catalog.File) bool { return f.Same(g) && f.Size != g.Size })
+	})
+	if _, err := l.Chain(l.Head()); err == nil && l.checkReaches(chain, catalog.Epoch{}) == nil {
+		return nil
 	}
-	if err != nil {
-		return nil, err
-	}
-	_, broken := l.Chain(l.Head())
-	if broken == nil && l.Head().Compare(chain[len(chain)-1].Version) > 0 { // the files may have been replaced
-		return nil, nil
-	}
-	return l.lacks(chain), nil
+	return l.lacks(chain)
 }
 
 // lacks returns the files that are not listed, or have another size.
@@ -58,28 +74,56 @@ func (l listing) lacks(files []catalog.File) []catalog.File {
 	})
 }
 
-// storeAgain uploads files that have vanished from the store, and are in dir.
+// storeAgain uploads files that have vanished from the store, and are in dir. It returns errForgotten if they were
+// erased.
 func (m *Manager) storeAgain(ctx context.Context, t tenant, dir local.Dir, files []catalog.File) error {
 	ctx = m.withRetryLimit(m.processors.Limit(ctx))
 	for _, f := range files {
+		if err := m.checkNotErased(ctx, t, f); err != nil {
+			return err
+		}
 		m.config.Metrics.uploadFailures.Inc()
 		m.config.Log.Error("an object has vanished from the store, so uploading it again; "+
 			"check that no lifecycle rule expires objects", "key", t.key, "object", t.fileName(f))
-		if err := t.store.confirmManifest(ctx); err != nil {
-			return err
-		}
 		content, err := dir.OpenVerified(ctx, f)
 		if err != nil {
 			return err
 		}
-		if err := errors.Join(t.putFile(ctx, f, content), content.Close()); err != nil {
+		err = errors.Join(t.putFile(ctx, f, content), content.Close())
+		m.forgotten.requeue(t.key) // in case an erasure has overtaken the upload
+		if err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// audit uploads the files of the open database that have vanished.
+// checkNotErased asks the cluster, because the watch can be behind. A key without a record may have been erased before it
+// was retired.
+func (m *Manager) checkNotErased(ctx context.Context, t tenant, f catalog.File) error {
+	ctx, cancel := context.WithTimeout(ctx, max(m.config.Timeout, DefaultTimeout))
+	defer cancel()
+	current, err := m.cluster().Get(ctx, lease.GetRequest{Key: t.key})
+	if err := cmp.Or(err, t.store.checkBinding(ctx)); err != nil {
+		return err
+	}
+	if current.Record.Epoch == 0 || !f.Version.Epoch.After(t.store.epoch(current.Record.ForgottenAtEpoch)) {
+		return errForgotten
+	}
+	return nil
+}
+
+// audit uploads the files that the store has lost.
+func (m *Manager) audit(ctx context.Context, t tenant, files cached) error {
+	l, err := m.listForAudit(ctx, t)
+	if err != nil {
+		return err
+	}
+	return m.storeAgain(ctx, t, files.dir, l.lost(files.chain))
+}
+
+// audit uploads every file of the open database that has vanished. Even if a spare stands in for one now, this owner
+// would later delete that.
 func (d *Database) audit(ctx context.Context) error {
 	d.mu.Lock()
 	chain := slices.Clone(d.chain)
@@ -87,21 +131,11 @@ func (d *Database) audit(ctx context.Context) error {
 	if len(chain) == 0 {
 		return nil
 	}
-	vanished, err := d.manager.findVanished(ctx, d.tenant, chain)
-	if err != nil {
+	l, err := d.manager.listForAudit(ctx, d.tenant)
+	if err != nil || l.Epoch().After(d.epoch()) { // a later owner may have replaced them
 		return err
 	}
-	return d.manager.storeAgain(ctx, d.tenant, d.copy.Dir, vanished)
-}
-
-// fillGap uploads the cached files without which the listed head cannot be restored, if they are enough for that.
-func (d *Database) fillGap(ctx context.Context, dir local.Dir, cachedFiles []catalog.File) error {
-	all := catalog.Catalog{Files: slices.Concat(d.objects.Files, d.objects.lacks(cachedFiles))}
-	chain, err := all.Chain(d.objects.Head())
-	if err != nil {
-		return nil
-	}
-	return d.manager.storeAgain(ctx, d.tenant, dir, d.objects.lacks(chain))
+	return d.manager.storeAgain(ctx, d.tenant, d.copy.Dir, l.lacks(chain))
 }
 
 // dispose takes over the files of a database that has closed. Once the store is known to have them, it passes them to
@@ -115,10 +149,13 @@ func (m *Manager) dispose(t tenant, files cached, then func(cached)) (wait func(
 	m.disposals.tasks.Go(func() {
 		defer close(done)
 		defer m.disposals.pending.Add(-1)
-		if err := m.auditClosed(t, files); err != nil {
-			m.rescue(t, files, err)
-		} else {
+		switch err := m.auditClosed(t, files); {
+		case err == nil:
 			then(files)
+		case errors.Is(err, errForgotten):
+			files.remove()
+		default:
+			m.rescue(t, files, err)
 		}
 	})
 	waitUntil := time.After(maxAuditWait)
@@ -132,24 +169,26 @@ func (m *Manager) dispose(t tenant, files cached, then func(cached)) (wait func(
 	}
 }
 
-// auditClosed retries its listing for as long as the manager runs. After that, one failure ends all audits, because
-// the process would otherwise wait for each of them in an outage.
+// auditClosed is [Manager.audit], but retries its listing for as long as the manager runs.
 func (m *Manager) auditClosed(t tenant, files cached) error {
-	for {
-		vanished, err := m.findVanished(m.disposals.listing, t, files.chain)
+	for files.chain[0].Version.Epoch.After(m.floor(t.key)) {
+		l, err := m.listForAudit(m.disposals.listing, t)
 		if err == nil {
-			return m.storeAgain(context.Background(), t, files.dir, vanished)
+			wakeup.Signal(m.disposals.listed)
+			return m.storeAgain(context.Background(), t, files.dir, l.lost(files.chain))
 		}
 		if m.running.Err() != nil {
-			m.disposals.stopListing(err)
 			return err
 		}
 		sleep(m.running, maintenanceRetryDelay)
 	}
+	return errForgotten
 }
 
 // rescue restores a database that the store may lack to a directory outside the workspace, and names it.
 func (m *Manager) rescue(t tenant, files cached, cause error) {
+	_ = m.auditing.Acquire(context.Background(), 1)
+	defer m.auditing.Release(1)
 	m.disposals.rescued.Add(1)
 	log := m.config.Log.With("key", t.key, "error", cause)
 	path, err := files.dir.Rescue(m.config.TempDir, files.chain)
@@ -166,14 +205,29 @@ type disposals struct {
 	tasks       sync.WaitGroup
 	pending     atomic.Int64
 	rescued     atomic.Int64
+	listed      chan struct{} // signaled by each successful listing
 	listing     context.Context
 	stopListing context.CancelCauseFunc
 }
 
-// wait returns when all have ended. The error says whether a database had to be kept.
+// wait returns when all have ended. It ends their listings if none succeeds for a while. The error says whether a
+// database had to be kept.
 func (d *disposals) wait() error {
+	var watchdog sync.WaitGroup
+	watchdog.Go(func() {
+		for {
+			select {
+			case <-d.listed:
+			case <-d.listing.Done():
+				return
+			case <-time.After(auditRetryLimit):
+				d.stopListing(objects.ErrUnavailable)
+			}
+		}
+	})
 	d.tasks.Wait()
 	d.stopListing(errClosed)
+	watchdog.Wait()
 	if n := d.rescued.Load(); n > 0 {
 		return fmt.Errorf("the store may lack %d databases; the log names their local copies", n)
 	}

@@ -84,19 +84,26 @@ func (s silentLister) List(ctx context.Context, dir string, visit func(objects.O
 	return s.Store.List(ctx, dir, visit)
 }
 
-// If each waited for its audit, the tenants would take longer than the test allows.
-func TestCloseOfManyTenantsDoesNotWaitForTheirAudits(t *testing.T) {
+// withSilentLister returns a replica whose listings hang from the call of silence until that of resume.
+func (s *service) withSilentLister() (r *replica, silence, resume func()) {
 	lister := &silentLister{resume: make(chan struct{})}
-	close(lister.resume)
-	r := newService(t).replica(func(c *Config) {
+	resume = func() { close(lister.resume) }
+	resume()
+	r = s.replica(func(c *Config) {
 		lister.Store = c.Store.objects.Store
 		c.Store.objects.Store = lister
 	})
+	return r, func() { lister.resume = make(chan struct{}) }, resume
+}
+
+// If each waited for its audit, the tenants would take longer than the test allows.
+func TestCloseOfManyTenantsDoesNotWaitForTheirAudits(t *testing.T) {
+	r, silence, resume := newService(t).withSilentLister()
 	var owners []owner
 	for i := range 2 * waitTimeout / maxAuditWait {
 		owners = append(owners, r.start(fmt.Sprint("notes/", int(i))).write("a"))
 	}
-	lister.resume = make(chan struct{})
+	silence()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	for _, o := range owners {
@@ -104,6 +111,39 @@ func TestCloseOfManyTenantsDoesNotWaitForTheirAudits(t *testing.T) {
 	}
 	require.NoError(t, ctx.Err())
 	require.Len(t, r.localFiles(), len(owners), "the files stay until the store has confirmed them")
-	close(lister.resume)
+	resume()
 	r.await("the files are deleted", func() bool { return len(r.localFiles()) == 0 })
+}
+
+func TestCloseGivesUpOnAStoreThatListsNothing(t *testing.T) {
+	r, silence, _ := newService(t).withSilentLister()
+	r.start(acme).write("a")
+	silence()
+	r.closeError = "may lack 1 databases"
+	require.ErrorContains(t, r.Close(), r.closeError)
+}
+
+// The audit cannot rely on the watch: that has forgotten the floor, as after a retirement.
+func TestAuditBringsNoErasedTenantBack(t *testing.T) {
+	r, silence, resume := newService(t).withSilentLister()
+	o := r.start(acme).grow(largeBytes)
+	silence()
+	o.stop()
+	require.NoError(t, r.acquire(acme).Forget(t.Context()))
+	r.service.replica()
+	r.await("it is erased", func() bool { paths, _ := r.files(""); return len(paths) == 0 && r.floor(acme).Lease > 0 })
+	r.noteFloor(acme, 0)
+	resume()
+	r.await("the files are deleted", func() bool { return len(r.localFiles()) == 0 })
+	require.NotContains(t, r.log.String(), "has vanished")
+}
+
+func TestCloseAuditsWithoutRoomForADirectory(t *testing.T) {
+	r := newService(t).replica()
+	o := r.start(acme).write("a", "b")
+	paths, _ := r.files(pages)
+	require.NoError(t, os.Remove(paths[0]))
+	require.NoError(t, os.WriteFile(filepath.Join(string(o.copy.Dir), "../..", cacheGroup), nil, 0o600))
+	o.stop()
+	require.Equal(t, "ab", r.service.replica().start(acme).notes())
 }

@@ -239,7 +239,10 @@ func (c *Copy) BlockWriters(ctx context.Context) error {
 }
 
 // Close makes the application's connections fail, and deletes the copy.
-func (c *Copy) Close() error {
+func (c *Copy) Close() error { return errors.Join(c.Invalidate(), c.Remove()) }
+
+// Invalidate is the first half of [Copy.Close]. It frees the space of the database, and leaves the LTX files.
+func (c *Copy) Invalidate() error {
 	// 1. Erase the headers. That breaks this package's own connections too, so their errors are ignored below.
 	closeFiles, err := invalidate(c.Dir)
 	// 2. Close the writer, which rolls its transaction back. This must precede step 3, which drops the writer's lock.
@@ -251,7 +254,7 @@ func (c *Copy) Close() error {
 	// 3. Close the descriptors that step 1 has opened, which drops the POSIX locks, and then everything else.
 	closeFiles()
 	c.disconnect()
-	return errors.Join(err, c.Remove())
+	return err
 }
 
 // Keep closes a copy that the application no longer uses, and moves its database into a directory on the same file
