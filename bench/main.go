@@ -33,7 +33,7 @@ const usage = `usage: bench SUITE [flags]
   fleet    the largest fleet that survives a failure, many leases, overload and outages
   gray     slow disks, slow links and silent leaders
   tenants  takeover, deployments, leader faults and throughput of leasenode proxy
-  sqlite   writes, reads, wakes, moves and idle tenants with leasenode proxy --sqlite
+  sqlite   writes, reads, wakes, moves, standbys and idle tenants with leasenode proxy --sqlite
   overload floods of a leasenode proxy that has a quarter of a core
 
 "bench SUITE --help" lists the flags.

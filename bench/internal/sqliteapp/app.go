@@ -4,6 +4,7 @@
 // POST ?rows=N inserts N rows in one transaction, and GET reads the last row's ID. Both respond
 // with the process ID and the epoch, and with that row's ID in [RowsHeader]. GET ?scan
 // responds with the number of complete rows instead, for which it reads the whole database.
+// POST ?rows=N&rewrite=M first gives M consecutive rows, at a random place, new content.
 package sqliteapp
 
 import (
@@ -36,12 +37,20 @@ const (
 	schema  = `CREATE TABLE IF NOT EXISTS notes (id INTEGER PRIMARY KEY, body BLOB)`
 	insert  = `WITH RECURSIVE series(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM series WHERE n < ?)
 		INSERT INTO notes (body) SELECT randomblob(?) FROM series`
+	rewrite = `UPDATE notes SET body = randomblob(?2) WHERE id IN (SELECT id FROM notes
+		WHERE id > (SELECT abs(random() % max(1, (SELECT max(id) FROM notes) - ?1))) ORDER BY id LIMIT ?1)`
 )
 
 // Serve listens on $PORT until it fails. The databases are in localDir or, if that is empty, where
 // Leasenode-Database says. With neither, the application has no state.
 func Serve(localDir string) error {
-	return http.ListenAndServe("127.0.0.1:"+os.Getenv("PORT"), &app{localDir: localDir})
+	a := &app{localDir: localDir}
+	if path := os.Getenv("LEASENODE_DATABASE"); path != "" { // a leader must open it as it starts
+		if _, err := a.database(path); err != nil {
+			return err
+		}
+	}
+	return http.ListenAndServe("127.0.0.1:"+os.Getenv("PORT"), a)
 }
 
 type app struct {
@@ -90,6 +99,11 @@ func (a *app) execute(r *http.Request, path string) (rows int64, _ error) {
 	count, err := strconv.Atoi(r.URL.Query().Get("rows"))
 	if err != nil {
 		return 0, err
+	}
+	if changed, _ := strconv.Atoi(r.URL.Query().Get("rewrite")); changed > 0 {
+		if _, err := db.Exec(rewrite, changed, rowBytes); err != nil {
+			return 0, err
+		}
 	}
 	result, err := db.Exec(insert, count, rowBytes)
 	if err != nil {

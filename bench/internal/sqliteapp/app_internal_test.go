@@ -30,3 +30,19 @@ func TestAppReportsItsRows(t *testing.T) {
 		}
 	}
 }
+
+func TestRewriteChangesThatManyRows(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "tenant.db")
+	if err := Create(path, 50); err != nil {
+		t.Fatal(err)
+	}
+	var a app
+	if _, err := a.execute(httptest.NewRequest(http.MethodPost, "/?rows=1&rewrite=20", nil), path); err != nil {
+		t.Fatal(err)
+	}
+	db, _ := a.database(path)
+	var changes int
+	if err := db.QueryRow(`SELECT total_changes()`).Scan(&changes); changes != 21 || err != nil {
+		t.Errorf("%d rows have changed, %v, want 20 and a new one", changes, err)
+	}
+}

@@ -47,6 +47,7 @@ type service struct {
 
 	// These are only for sqliteapp.
 	flags        []string // additional flags of its proxies
+	hasFixedKey  bool     // instead of a key for each tenant
 	acknowledged ledger
 
 	// These are indexed by replica. A proxy that has not been started is nil.
@@ -105,13 +106,17 @@ func (s *service) startProcess(name string, command []string) (*proccluster.Proc
 
 // startProxy runs "leasenode proxy" as replica i, and waits until it is ready.
 func (s *service) startProxy(ctx context.Context, i int, args ...string) error {
+	key := "/tenants/{key}/"
+	if s.hasFixedKey {
+		key = fixedKey
+	}
 	command := []string{
 		s.trial.Leasenode, "proxy",
 		"--endpoints", strings.Join(s.trial.cluster.Addrs(), ","),
 		"--service", string(s.mode),
 		"--listen", s.addrs[i],
 		"--metrics-addr", s.metricsAddrs[i],
-		"--key", "/tenants/{key}/",
+		"--key", key,
 	}
 	proxy, err := s.startProcess(fmt.Sprint("proxy", i), slices.Concat(s.prefixes[i], command, args))
 	if err != nil {

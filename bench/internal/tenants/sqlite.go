@@ -84,6 +84,19 @@ One of three replicas has all tenants, with one row each, when its application i
 through the survivors, until each is served with its row. In each store's **baseline**, the application opens no
 database, so there is nothing to restore.`},
 
+	"standby": {Title: "Standby", Text: `
+A service with --key main and S3 has an imported database, a leader, and a new standby that has had time to download
+it. A caller writes a row about every 50 ms through the standby. Then the leader's **server crashes**, its **host is
+lost** (its proxy is killed, so its lease must expire), or its proxy gets SIGTERM for a **handover**. The table shows
+the longest time between two acknowledged writes.
+
+The requests of the **idle standby** include its reads of leasenode.json.`},
+
+	"busy": {Title: "Standby of a busy database", Text: `
+The caller also rewrites 1 MB of rows every second, so the leader merges uploads and stores new snapshots. Its server
+crashes every 6 to 18 s, and the two replicas change roles. The target is the worst takeover that was measured before
+standbys kept a copy.`},
+
 	"idle": {Title: "Idle tenants", Text: `
 Each tenant writes a row and stays open. Memory is the growth of the proxies' resident set.
 
@@ -96,10 +109,11 @@ type sqliteScale struct {
 	rounds, readRounds        int           // repetitions in most phases, and in the reads phase
 	openTenants, crashTenants int           // tenants in the idle phase, and in the crash phase
 	idle                      time.Duration // how long the idle phase watches the store
-	wakes, deploy, herd       batch
+	standbyMB                 int           // the larger database of the standby phase
+	wakes, deploy, herd, busy batch
 }
 
-// batch is a number of tenants or wakes, and the size of each database.
+// batch is a number of tenants, wakes or takeovers, and the size of each database.
 type batch struct{ count, sizeMB int }
 
 // SQLiteSuite is "bench sqlite".
@@ -111,7 +125,9 @@ type SQLiteSuite struct {
 
 // Flags implements [suite.Suite].
 func (s *SQLiteSuite) Flags(flags *flag.FlagSet) {
-	s.only = []string{"writes", "writers", "reads", "trips", "wakes", "move", "deploy", "herd", "crash", "idle"}
+	s.only = []string{
+		"writes", "writers", "reads", "trips", "wakes", "move", "deploy", "herd", "crash", "standby", "busy", "idle",
+	}
 	suite.SubsetFlag(flags, "only", &s.only)
 	flags.BoolVar(&s.quick, "quick", false, "use fewer rounds, and fewer and smaller tenants")
 }
@@ -121,11 +137,13 @@ func (s *SQLiteSuite) Validate() error {
 	s.scale = sqliteScale{
 		rounds: 3, readRounds: 9, openTenants: 5000, crashTenants: perReplica, idle: 10 * time.Second,
 		wakes: batch{count: 20, sizeMB: 50}, deploy: batch{count: 30, sizeMB: 20}, herd: batch{count: 12, sizeMB: 70},
+		standbyMB: 1000, busy: batch{count: 10, sizeMB: 100},
 	}
 	if s.quick {
 		s.scale = sqliteScale{
 			rounds: 1, readRounds: 3, openTenants: 500, crashTenants: 100, idle: 2 * time.Second,
 			wakes: batch{count: 5, sizeMB: 5}, deploy: batch{count: 6, sizeMB: 2}, herd: batch{count: 4, sizeMB: 5},
+			standbyMB: 20, busy: batch{count: 2, sizeMB: 10},
 		}
 	}
 	return nil
@@ -162,7 +180,7 @@ func (s *SQLiteSuite) Run(ctx context.Context, o suite.Options) (_ *report.Repor
 func (s *SQLiteSuite) runPhases(ctx context.Context, stores []store) (failures error) {
 	phases := map[string]struct {
 		run    func(*sqliteTrial, context.Context) error
-		onlyS3 bool // because it measures the traffic on the link
+		onlyS3 bool // because it measures the traffic on the link, or needs its limits
 	}{
 		"writes":  {run: (*sqliteTrial).writesPhase},
 		"writers": {run: (*sqliteTrial).writersPhase},
@@ -173,6 +191,8 @@ func (s *SQLiteSuite) runPhases(ctx context.Context, stores []store) (failures e
 		"deploy":  {run: (*sqliteTrial).deployPhase, onlyS3: true},
 		"herd":    {run: (*sqliteTrial).herdPhase, onlyS3: true},
 		"crash":   {run: (*sqliteTrial).crashPhase},
+		"standby": {run: (*sqliteTrial).standbyPhase, onlyS3: true},
+		"busy":    {run: (*sqliteTrial).busyPhase, onlyS3: true},
 		"idle":    {run: (*sqliteTrial).idlePhase},
 	}
 	for _, phase := range s.only {

@@ -129,6 +129,21 @@ func TestWritersDetectLostRows(t *testing.T) {
 	}
 }
 
+// An outage can begin between two writes, so the longest write would understate it.
+func TestWritersMeasureTheGapBetweenWrites(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "1 1") }))
+	defer server.Close()
+	s := &service{mode: withoutState, client: server.Client(), addrs: []string{server.Listener.Addr().String()}}
+	w := newWriters(s, 0)
+	w.lastAcknowledged = time.Now().Add(-time.Hour)
+	if err := errors.Join(w.write(t.Context(), 0, 1), w.write(t.Context(), 0, 1)); err != nil {
+		t.Fatal(err)
+	}
+	if w.longestGap < time.Hour || time.Since(w.lastAcknowledged) >= time.Hour {
+		t.Errorf("the longest gap is %v, and the last write was at %v", w.longestGap, w.lastAcknowledged)
+	}
+}
+
 // A proxy can serve about one tenant for every 9 file descriptors of its limit. The benchmark has at most four proxies.
 func TestProxiesFor(t *testing.T) {
 	for limit, want := range map[uint64]int{65536: 1, 32768: 2, 20000: 3, 16384: 3} {

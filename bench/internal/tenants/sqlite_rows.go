@@ -56,6 +56,7 @@ func (o owner) checkRows(want int) error {
 type query struct {
 	proxy, tenant int
 	insert        int  // a number of rows to add
+	rewrite       int  // a number of rows to change before that
 	scan          bool // reads all rows
 }
 
@@ -63,7 +64,7 @@ func (s *service) query(ctx context.Context, q query) (owner, error) {
 	method, url := http.MethodGet, "http://"+s.addrs[q.proxy]+path(q.tenant)
 	switch {
 	case q.insert > 0:
-		method, url = http.MethodPost, fmt.Sprint(url, "?rows=", q.insert)
+		method, url = http.MethodPost, fmt.Sprint(url, "?rows=", q.insert, "&rewrite=", q.rewrite)
 	case q.scan:
 		url += "?scan"
 	}
@@ -134,6 +135,9 @@ func (t *sqliteTrial) importTenants(ctx context.Context, s *service, tenants []i
 	for _, tenant := range tenants {
 		group.Go(func() error {
 			key := fmt.Sprint(s.mode, "/", tenant)
+			if s.hasFixedKey {
+				key = fmt.Sprint(s.mode, "/", fixedKey)
+			}
 			command := exec.CommandContext(ctx, t.Leasenode, "database", "import", key, file,
 				"--sqlite", t.location(s), "--endpoints", strings.Join(t.cluster.Addrs(), ","))
 			command.Env = s.env

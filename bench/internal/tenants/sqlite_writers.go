@@ -1,6 +1,7 @@
 package tenants
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math/rand/v2"
@@ -14,13 +15,16 @@ import (
 
 // writers are clients that retry each write until it succeeds. They are safe for concurrent use.
 type writers struct {
-	service *service
+	service  *service
+	rewrites <-chan time.Time // optional; each tick makes a write also rewrite 1 MB
 
 	mu      sync.Mutex
 	proxies []int // those that get requests, chosen at random
 	// These need no lock after the last write has returned.
-	longest time.Duration // of any write, including its retries
-	failed  int           // requests
+	longest          time.Duration // of any write, including its retries
+	failed           int           // requests
+	longestGap       time.Duration // between two acknowledged writes
+	lastAcknowledged time.Time
 }
 
 func newWriters(s *service, proxies ...int) *writers { return &writers{service: s, proxies: proxies} }
@@ -34,17 +38,25 @@ func (w *writers) routeTo(proxies ...int) {
 
 // write adds rows to a tenant. It fails only if rows are lost, or ctx is done.
 func (w *writers) write(ctx context.Context, tenant, rows int) error {
-	began := time.Now()
+	began, rewrite := time.Now(), 0
+	select {
+	case <-w.rewrites:
+		rewrite = rowsIn(1)
+	default:
+	}
 	for {
 		w.mu.Lock()
 		proxy := w.proxies[rand.N(len(w.proxies))]
 		w.mu.Unlock()
-		_, err := w.service.query(ctx, query{proxy: proxy, tenant: tenant, insert: rows})
+		_, err := w.service.query(ctx, query{proxy: proxy, tenant: tenant, insert: rows, rewrite: rewrite})
 
 		w.mu.Lock()
 		w.longest = max(w.longest, time.Since(began))
 		if err != nil {
 			w.failed++
+		} else {
+			w.longestGap = max(w.longestGap, time.Since(cmp.Or(w.lastAcknowledged, began)))
+			w.lastAcknowledged = time.Now()
 		}
 		w.mu.Unlock()
 		if err == nil || errors.Is(err, errLostRows) || ctx.Err() != nil {
