@@ -74,9 +74,13 @@ func (p *proxy) startCommand(_ context.Context, l *holder.Lease, t *tenant) (err
 		return err
 	}
 	p.Log.Info("the command has started", "epoch", l.Epoch(), "duration", (p.now() - began).Round(time.Millisecond))
-	if t.database != nil {
-		p.tasks.Go(func() { p.otherDatabasesLoop(t.server.alive) })
+	if t.database == nil {
+		return nil
 	}
+	if t.database.IsNew() {
+		p.Log.Warn(`the command has started with a new database; to use an existing one, run "leasenode database import"`)
+	}
+	p.tasks.Go(func() { p.otherDatabasesLoop(t.server.alive) })
 	return nil
 }
 
@@ -175,10 +179,11 @@ func (t *tenant) startFailure() error {
 	if t.server != nil && !t.run.isGone() {
 		return fmt.Errorf("%w: %w", errStartFailed, t.runError())
 	}
+	hints := []string{hintEnded}
 	if t.database != nil {
-		return failedStart(hintEnded+". Hint: "+strings.Join(t.database.Hints(), ". Hint: "), nil)
+		hints = append(hints, t.database.Hints()...)
 	}
-	return failedStart(hintEnded, nil)
+	return failedStart(strings.Join(hints, ". Hint: "), nil)
 }
 
 // interruption returns [errInterrupted] if the start for l has lost its purpose.

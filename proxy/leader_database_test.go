@@ -70,7 +70,7 @@ func TestLeaderStartIsStoredTogetherOrNever(t *testing.T) {
 			s.currentRun().crash(errKilled)
 			time.Sleep(time.Second)
 		}
-		require.Contains(s, r.log.String(), "WAL mode")
+		require.Contains(s, r.log.String(), "ended during its start")
 	})
 }
 
@@ -278,8 +278,9 @@ func TestLeaderStartThatFailsGetsTheHintsThatApply(t *testing.T) {
 		r.read("main")
 		s.currentRun().crash(errKilled)
 		response := responseTo(s.migration(func(*leaderRun) error { return errKilled }))
-		require.Contains(s, response, "exclusive lock")
-		require.NotRegexp(s, "import|user|TMPDIR", response)
+		require.Regexp(s, "^503 .*its output says why", response)
+		require.NotContains(s, response, "Hint")
+		require.Equal(s, 1, strings.Count(r.log.String(), "started with a new database"))
 
 		// The command meets the full disk first, and then the proxy's own check does.
 		for _, delay := range []time.Duration{0, time.Minute} {

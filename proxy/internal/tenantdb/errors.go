@@ -11,7 +11,8 @@ import (
 var (
 	// ErrCorrupt means that the current version of a database cannot be restored.
 	ErrCorrupt = errors.New(`an object of the database is missing or corrupt; ` +
-		`put it back, or recover an earlier version with "leasenode database export --at" and "import"`)
+		`if a replica still serves the key, stop it with SIGTERM, which uploads a missing object again; ` +
+		`otherwise put it back, or recover an earlier version with "leasenode database export --at" and "import"`)
 	// ErrLaterEpoch means that the store has an epoch that the cluster has not granted yet.
 	ErrLaterEpoch = errors.New(`the database has later epochs than the cluster, whose data may have been rolled back; ` +
 		`see "Rolled-back data directories" in docs/operations/disaster-recovery.md`)

@@ -22,8 +22,9 @@ const (
 	// A refused lock leaves no trace in the files, so this hint goes by what the command has printed.
 	hintLocked = `if it reports "database is locked", it asks for an exclusive lock or to leave WAL mode, ` +
 		"and can have neither; for Prisma, set PRISMA_SCHEMA_DISABLE_ADVISORY_LOCK=1"
-	hintUnread = "if it cannot open its database, run it as the proxy's user"
-	hintNew    = `the database is new; if the application needs an existing one, run "leasenode database import"`
+	hintUnread = "if it cannot open its database, check that it runs as the proxy's user, " +
+		"and uses $LEASENODE_DATABASE or the path of --sqlite-link"
+	hintNew = `the database is new; if the application needs an existing one, run "leasenode database import"`
 )
 
 // LacksSpace reports whether a database has failed, or cannot be opened, because of a full disk.
@@ -43,23 +44,28 @@ func (d *Database) Hints() (hints []string) {
 	if config := &d.manager.config; isFull(config.Disk, config.TempDir) {
 		return []string{HintDiskFull}
 	}
-	d.mu.Lock()
-	isNew := len(d.chain) == 0
-	d.mu.Unlock()
-	if isNew {
+	if d.IsNew() {
 		hints = append(hints, hintNew)
 	}
 	if !d.Used() {
 		hints = append(hints, hintUnread)
 	}
-	return append(hints, hintLocked)
+	if state, _ := d.copy.State(); state == d.storedState { // it has committed nothing
+		hints = append(hints, hintLocked)
+	}
+	return hints
 }
+
+// IsNew reports whether the store had nothing for the key. It must precede [Database.Accept], as must Hints.
+func (d *Database) IsNew() bool { return len(d.chain) == 0 }
 
 // Hint returns how the database may have made the command fail, or "".
 func (e *Edit) Hint() string {
 	switch {
 	case isFull(realDisk{}, e.Path()):
 		return HintDiskFull
+	case !e.copy.Used():
+		return hintUnread + "; " + hintLocked
 	case !e.HasChanges():
 		return hintLocked
 	default:
