@@ -21,9 +21,7 @@ func (p *proxy) run() error {
 	p.tasks.Go(func() { p.reloadLoop(running) })           // reloads certificates
 	p.tasks.Go(func() { p.quarantine.watchLoop(running) }) // learns which keys have crashed other replicas
 	if key := p.rules.Fixed(); key != "" && p.databases != nil {
-		standingBy, stop := context.WithCancel(p.staying)
-		defer stop()
-		p.tasks.Go(func() { p.databases.Standby(standingBy, p.leaseKey(key)) })
+		p.databases.Standby(p.staying, p.leaseKey(key))
 	}
 
 	p.serveInstances()

@@ -196,11 +196,12 @@ func (d *Database) discard() {
 	m := d.manager
 	invalidateErr := d.copy.Invalidate() // first, because takeFiles needs a little space
 	files, err := m.takeFiles(d.copy.Dir, d.chain)
+	files.isOwners = true
 	switch cause := context.Cause(d.usable); {
 	case len(d.chain) == 0 || cause == errForgotten:
 		files.remove()
 	case err != nil:
-		err = m.audit(d.wanted, d.tenant, cached{dir: d.copy.Dir, chain: d.chain})
+		err = m.audit(d.wanted, d.tenant, cached{dir: d.copy.Dir, chain: d.chain, isOwners: true})
 	case cause == errClosed:
 		d.awaitAudit = m.dispose(d.tenant, files, func(c cached) { m.keepIfUseful(d.lease.Key(), c) })
 	default: // the files may be damaged, or fill the disk

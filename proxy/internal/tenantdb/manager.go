@@ -65,8 +65,8 @@ type Manager struct {
 	stop             context.CancelCauseFunc
 	tasks            sync.WaitGroup
 
-	standby        atomic.Bool                    // [Manager.Standby] was called
-	standbyFailure atomic.Pointer[standbyFailure] // nil unless its latest refresh has failed
+	standby      atomic.Bool // [Manager.Standby] was called
+	standbyFails atomic.Bool // its latest refresh has failed
 
 	misfits   misfits
 	scratch   []byte        // what CheckDisk writes
@@ -219,7 +219,6 @@ func (m *Manager) Close() error {
 	m.stop(errClosed)
 	m.mu.Unlock()
 	m.tasks.Wait()
-	m.disposeStandbyCopy()
 	return errors.Join(m.disposals.wait(), m.workspace.Close())
 }
 

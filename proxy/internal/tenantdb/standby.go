@@ -2,7 +2,6 @@ package tenantdb
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -19,11 +18,23 @@ const (
 	standbyManifestInterval = 30 * time.Second
 )
 
-// Standby keeps a current copy of the database of key whenever that is not open here, until ctx ends. So
-// [Manager.Open] has only the latest changes left to download. It is for a service that has no other key.
+// Standby keeps a current copy of the database of key whenever that is not open here, until ctx ends or the manager
+// closes. So [Manager.Open] has only the latest changes left to download. It is for a service that has no other key, and
+// does not block.
 func (m *Manager) Standby(ctx context.Context, key string) {
 	m.standby.Store(true)
-	t := m.config.Store.tenant(key)
+	m.goUnlessClosed(func() {
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		unbind := context.AfterFunc(m.running, cancel)
+		defer unbind()
+		t := m.config.Store.tenant(key)
+		m.standbyLoop(ctx, t)
+		m.leaveStandby(t)
+	})
+}
+
+func (m *Manager) standbyLoop(ctx context.Context, t tenant) {
 	warnings := rate.Sometimes{Interval: warningInterval}
 	for interval := time.Duration(0); sleep(ctx, interval); {
 		err := m.refreshStandby(ctx, t)
@@ -34,7 +45,7 @@ func (m *Manager) Standby(ctx context.Context, key string) {
 		interval = min(2*max(interval, standbyInterval), maxStandbyInterval)
 		warnings.Do(func() {
 			m.config.Log.Warn("cannot keep a copy of the database, so a takeover will be slower, or fail",
-				"key", key, "error", err)
+				"key", t.key, "error", err)
 		})
 	}
 }
@@ -49,36 +60,30 @@ func (m *Manager) refreshStandby(ctx context.Context, t tenant) error {
 	switch {
 	case ctx.Err() != nil:
 	case err != nil:
-		m.standbyFailure.Store(&standbyFailure{t, err})
+		m.standbyFails.Store(true)
 		m.config.Metrics.standbyFailing.Set(1)
-	case m.standbyFailure.Load() != nil:
-		m.standbyFailure.Store(nil)
+	case m.standbyFails.Load():
+		m.standbyFails.Store(false)
 		m.config.Metrics.standbyFailing.Set(0)
 		m.config.Log.Info("the copy of the database is current again", "key", t.key)
 	}
 	return err
 }
 
-type standbyFailure struct {
-	tenant tenant
-	err    error
-}
-
-// disposeStandbyCopy treats a standby's copy as an owner's if the store has lost an object, since it may be the only one.
-func (m *Manager) disposeStandbyCopy() {
-	failure := m.standbyFailure.Load()
-	if failure == nil || !errors.Is(failure.err, ErrCorrupt) {
-		return
-	}
-	if entry := m.cache.take(failure.tenant.key); len(entry.chain) > 0 {
-		m.dispose(failure.tenant, entry, cached.remove)
+// leaveStandby audits a copy that may be the only one, before the process deletes it.
+func (m *Manager) leaveStandby(t tenant) {
+	entry := m.cache.take(t.key)
+	if entry.isLost {
+		m.dispose(t, entry, cached.remove)
+	} else if len(entry.chain) > 0 {
+		m.addToCache(t.key, entry) // a start may be about to use it
 	}
 }
 
 // checkManifest is [Store.checkManifest], except that a standby reads the manifest less often.
 func (m *Manager) checkManifest(ctx context.Context) error {
 	store := m.config.Store
-	isListing := m.standby.Load() && m.standbyFailure.Load() == nil && len(m.databases()) == 0
+	isListing := m.standby.Load() && !m.standbyFails.Load() && len(m.databases()) == 0
 	if isListing && store.bound.clock.Monotonic() < time.Duration(store.bound.confirmedAt.Load())+standbyManifestInterval {
 		return nil
 	}

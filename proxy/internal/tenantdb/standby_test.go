@@ -4,6 +4,7 @@ package tenantdb
 
 import (
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -22,6 +23,11 @@ func (s *service) startStandby(changes ...func(*Config)) *replica {
 
 func (r *replica) refreshCopy() error {
 	return r.refreshStandby(r.t.Context(), r.config.Store.tenant(acme))
+}
+
+func (r *replica) shutDown() error {
+	r.leaveStandby(r.config.Store.tenant(acme))
+	return r.Close()
 }
 
 func (r *replica) cachedCopy() cached {
@@ -113,28 +119,58 @@ func TestStandbyForgetsAStray(t *testing.T) {
 
 // The leader's host is lost, so the standby has the only copy.
 func TestStandbyReportsVanishedObjectsAndStoresThemAgain(t *testing.T) {
-	for name, vanished := range map[string]func(owner) []string{
-		"snapshot":    func(o owner) []string { return []string{o.tenant.fileName(o.chain[0])} },
-		"last upload": func(o owner) []string { return []string{o.tenant.fileName(o.chain[1])} },
-		"directory":   func(o owner) []string { return []string{o.tenant.dir} },
-		"everything":  func(o owner) []string { return []string{o.tenant.dir, o.tenant.indexName()} },
+	for name, vanished := range map[string]int{
+		"snapshot":    0,
+		"last upload": 1,
 	} {
 		for event, cause := range map[string]func(*replica){
 			"takeover": func(r *replica) { require.Equal(r.t, "ab", r.start(acme).notes()) },
-			"shutdown": func(r *replica) { require.NoError(r.t, r.Close()) },
+			"shutdown": func(r *replica) { require.NoError(r.t, r.shutDown()) },
 		} {
 			t.Run(name+" before a "+event, func(t *testing.T) {
 				s := newService(t)
 				o := s.replica().start(acme).write("a", "b")
 				r := s.startStandby()
-				for _, name := range vanished(o) {
-					require.NoError(t, os.RemoveAll(s.dir+"/"+name))
-				}
+				require.NoError(t, os.Remove(s.dir+"/"+o.tenant.fileName(o.chain[vanished])))
 				require.ErrorIs(t, r.refreshCopy(), ErrCorrupt)
+				mount := s.unmount()
+				require.Error(t, r.refreshCopy())
+				mount()
 				cause(r)
 				require.Equal(t, "ab", s.replica().start(acme).notes())
 			})
 		}
+	}
+}
+
+// The copy lacks "b", so it must not become the head. But it may be all that is left.
+func TestStandbyKeepsTheCopyOfAnAbsentTenant(t *testing.T) {
+	for event, cause := range map[string]func(*replica, owner){
+		"takeover": func(r *replica, _ owner) { require.ErrorIs(r.t, r.startError(acme), ErrCorrupt) },
+		"shutdown": func(*replica, owner) {},
+		"empty leader": func(r *replica, o owner) {
+			require.NoError(r.t, os.Remove(r.dir+"/"+o.tenant.indexName()))
+			r.service.replica().start(acme).write("x")
+			require.ErrorIs(r.t, r.refreshCopy(), errPassedOver)
+			require.NoError(r.t, r.refreshCopy())
+		},
+	} {
+		t.Run(event, func(t *testing.T) {
+			s := newService(t)
+			o := s.replica().start(acme).write("a")
+			r := s.startStandby()
+			o.write("b")
+			require.NoError(t, os.RemoveAll(s.dir+"/"+o.tenant.dir))
+			require.ErrorIs(t, r.refreshCopy(), ErrCorrupt)
+			cause(r, o)
+
+			r.closeError = "may lack 1 databases"
+			require.ErrorContains(t, r.shutDown(), r.closeError)
+			require.NotContains(t, s.log.String(), "has vanished")
+			kept, _ := filepath.Glob(r.config.TempDir + "/*/db.sqlite")
+			require.Len(t, kept, 1)
+			require.Equal(t, "a", connect(t, kept[0]).notes())
+		})
 	}
 }
 

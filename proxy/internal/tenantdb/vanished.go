@@ -56,12 +56,12 @@ func (m *Manager) listForAudit(ctx context.Context, t tenant) (listing, error) {
 	return t.listDir(objects.WithRetryLimit(ctx, auditRetryLimit), catalog.Epoch{})
 }
 
-// lost returns the files of a chain that the store lacks, unless it can restore that version or its replacement.
+// lost returns the files of a chain that the store lacks, unless it can restore that version or a newer one.
 func (l listing) lost(chain []catalog.File) []catalog.File {
 	l.Files = slices.DeleteFunc(slices.Clone(l.Files), func(f catalog.File) bool {
 		return slices.ContainsFunc(chain, func(g catalog.File) bool { return f.Same(g) && f.Size != g.Size })
 	})
-	if _, err := l.Chain(l.Head()); err == nil && l.checkReaches(chain, catalog.Epoch{}) == nil {
+	if _, err := l.Chain(l.Head()); err == nil && l.Head().Compare(chain[len(chain)-1].Version) >= 0 {
 		return nil
 	}
 	return l.lacks(chain)
@@ -119,6 +119,17 @@ func (m *Manager) audit(ctx context.Context, t tenant, files cached) error {
 	if err != nil {
 		return err
 	}
+	return m.storeLost(ctx, t, l, files)
+}
+
+var errAbsent = errors.New("the store has none of the tenant's objects, and this copy may be out of date")
+
+// storeLost uploads the files that l lacks. If that is empty, nothing shows which version was the last, and only its
+// owner may recreate the tenant. An older copy would hide the loss of newer writes.
+func (m *Manager) storeLost(ctx context.Context, t tenant, l listing, files cached) error {
+	if l.Head().IsZero() && !files.isOwners {
+		return cmp.Or(m.checkNotErased(ctx, t, files.chain[0]), errAbsent)
+	}
 	return m.storeAgain(ctx, t, files.dir, l.lost(files.chain))
 }
 
@@ -175,7 +186,7 @@ func (m *Manager) auditClosed(t tenant, files cached) error {
 		l, err := m.listForAudit(m.disposals.listing, t)
 		if err == nil {
 			wakeup.Signal(m.disposals.listed)
-			return m.storeAgain(context.Background(), t, files.dir, l.lost(files.chain))
+			return m.storeLost(context.Background(), t, l, files)
 		}
 		if m.running.Err() != nil {
 			return err

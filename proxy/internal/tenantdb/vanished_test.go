@@ -45,6 +45,20 @@ func TestCloseStoresNothingThatALaterOwnerHasReplaced(t *testing.T) {
 	require.NotContains(t, s.log.String(), "has vanished")
 }
 
+func TestCloseStoresAnUploadThatTheNextOwnerHasMissed(t *testing.T) {
+	s := newService(t)
+	former := s.replica()
+	o := former.start(acme).write("a", "b")
+	last := o.chain[1]
+	require.NoError(t, os.Remove(s.dir+"/"+o.tenant.fileName(last)))
+	require.Equal(t, "a", s.replica().start(acme).notes())
+	require.NoError(t, former.Close())
+	notes, _, err := s.exportAs(ExportRequest{Version: last.Version})
+	require.NoError(t, err)
+	require.Equal(t, "ab", notes)
+	require.Equal(t, "a", s.replica().start(acme).notes(), "it is a stray")
+}
+
 func TestCloseKeepsADatabaseThatTheStoreMayLack(t *testing.T) {
 	for name, fault := range map[string]func(*replica){
 		"no listing": func(r *replica) { r.unmount() },
