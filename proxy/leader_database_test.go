@@ -282,12 +282,15 @@ func TestLeaderStartThatFailsGetsTheHintsThatApply(t *testing.T) {
 		require.NotContains(s, response, "Hint")
 		require.Equal(s, 1, strings.Count(r.log.String(), "started with a new database"))
 
-		// The command meets the full disk first, and then the proxy's own check does.
-		for _, delay := range []time.Duration{0, time.Minute} {
+		// The command meets the full disk and frees a little of it. Then the proxy's own check meets it first.
+		for _, test := range []struct {
+			bytes int
+			delay time.Duration
+		}{{5 << 20, 0}, {8 << 20, time.Minute}} {
 			response = responseTo(func(run *leaderRun) error {
 				r.disk.limit.Store(&diskLimit{dir: os.TempDir(), bytes: 6 << 20})
-				_ = os.WriteFile(run.Database+"-spill", make([]byte, 8<<20), 0o600)
-				sleep(run.ctx, delay)
+				_ = os.WriteFile(run.Database+"-spill", make([]byte, test.bytes), 0o600)
+				sleep(run.ctx, test.delay)
 				return errKilled
 			})
 			require.Regexp(s, "^503 .*TMPDIR is full", response)

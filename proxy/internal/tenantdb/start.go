@@ -33,15 +33,16 @@ func LacksSpace(err error) bool {
 	return noRoom || errors.Is(err, errFillsDisk) || IsDiskFull(err)
 }
 
-// isFull reports whether the disk of dir has too little space left for a small transaction.
-func isFull(disk Disk, dir string) bool {
-	free, total := disk.Space(dir)
-	return total > 0 && free < diskCheckBytes
+// isFull reports whether the disk has little space left beside a copy. A statement that fails for lack of space frees
+// its temporary files, so some is usually left afterward.
+func isFull(disk Disk, c *local.Copy) bool {
+	free, total := disk.Space(string(c.Dir))
+	return total > 0 && free < max(diskCheckBytes, c.Bytes()/4)
 }
 
 // Hints returns how the database may have made a command fail in its start. It omits what the local copy rules out.
 func (d *Database) Hints() (hints []string) {
-	if config := &d.manager.config; isFull(config.Disk, config.TempDir) {
+	if isFull(d.manager.config.Disk, d.copy) {
 		return []string{HintDiskFull}
 	}
 	if d.IsNew() {
@@ -62,7 +63,7 @@ func (d *Database) IsNew() bool { return len(d.chain) == 0 }
 // Hint returns how the database may have made the command fail, or "".
 func (e *Edit) Hint() string {
 	switch {
-	case isFull(realDisk{}, e.Path()):
+	case isFull(realDisk{}, e.copy):
 		return HintDiskFull
 	case !e.copy.Used():
 		return hintUnread + "; " + hintLocked
