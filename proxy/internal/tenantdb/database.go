@@ -194,10 +194,16 @@ func (d *Database) discard() {
 	d.fail(errClosed)
 	d.tasks.Wait()
 	m := d.manager
-	invalidateErr := d.copy.Invalidate() // first, because takeFiles needs a little space
+	cause := context.Cause(d.usable)
+	free, invalidateErr := d.copy.Invalidate()
+	if m.standby.Load() && cause == errClosed { // a takeover must not wait longer for a larger database
+		defer m.disposals.tasks.Go(free)
+	} else {
+		free() // now, because the disk may be full
+	}
 	files, err := m.takeFiles(d.copy.Dir, d.chain)
 	files.isOwners = true
-	switch cause := context.Cause(d.usable); {
+	switch {
 	case len(d.chain) == 0 || cause == errForgotten:
 		files.remove()
 	case err != nil:

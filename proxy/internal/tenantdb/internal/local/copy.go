@@ -239,10 +239,15 @@ func (c *Copy) BlockWriters(ctx context.Context) error {
 }
 
 // Close makes the application's connections fail, and deletes the copy.
-func (c *Copy) Close() error { return errors.Join(c.Invalidate(), c.Remove()) }
+func (c *Copy) Close() error {
+	free, err := c.Invalidate()
+	free()
+	return errors.Join(err, c.Remove())
+}
 
-// Invalidate is the first half of [Copy.Close]. It frees the space of the database, and leaves the LTX files.
-func (c *Copy) Invalidate() error {
+// Invalidate is the first step of [Copy.Close], and leaves the LTX files. The caller must call free, even after an
+// error; see [holdSpace].
+func (c *Copy) Invalidate() (free func(), err error) {
 	// 1. Erase the headers. That breaks this package's own connections too, so their errors are ignored below.
 	closeFiles, err := invalidate(c.Dir)
 	// 2. Close the writer, which rolls its transaction back. This must precede step 3, which drops the writer's lock.
@@ -254,7 +259,7 @@ func (c *Copy) Invalidate() error {
 	// 3. Close the descriptors that step 1 has opened, which drops the POSIX locks, and then everything else.
 	closeFiles()
 	c.disconnect()
-	return err
+	return holdSpace(c.Dir), err
 }
 
 // Keep closes a copy that the application no longer uses, and moves its database into a directory on the same file
@@ -332,8 +337,7 @@ func (d Dir) RejectSiblings() (err error) {
 		if sibling == d || strings.HasSuffix(entry.Name(), removedSuffix) {
 			continue
 		}
-		closeFiles, _ := invalidate(sibling)
-		closeFiles()
+		_ = destroy(sibling)
 		_ = sibling.Remove()
 		err = fmt.Errorf("%s was created again after the tenant had left it; %w", sibling.Path(), ErrBypassed)
 	}

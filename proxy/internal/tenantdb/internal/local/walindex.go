@@ -148,7 +148,6 @@ func invalidate(dir Dir) (closeFiles func(), err error) {
 
 	// Erase the headers of all three files. The next transaction then finds that the file is not a database.
 	var failures []error
-	var database *os.File
 	for _, path := range []string{dir.walPath(), dir.Path(), dir.indexPath()} {
 		if !isOwnFile(path) {
 			continue
@@ -161,9 +160,6 @@ func invalidate(dir Dir) (closeFiles func(), err error) {
 			return closeFiles, err
 		}
 		files = append(files, file)
-		if path == dir.Path() {
-			database = file
-		}
 
 		if path == dir.indexPath() {
 			err = invalidateIndex(file)
@@ -178,10 +174,32 @@ func invalidate(dir Dir) (closeFiles func(), err error) {
 	if isOwnFile(dir.walPath()) {
 		failures = append(failures, os.Truncate(dir.walPath(), 0))
 	}
-	if database != nil { // a connection that the application keeps would otherwise keep the deleted file's space
-		freeBlocks(database)
-	}
 	return closeFiles, errors.Join(failures...)
+}
+
+// holdSpace returns a function that frees the space of an invalidated database, even after it has been deleted. A
+// connection that the application keeps would otherwise keep that space. Freeing takes up to a second per gigabyte.
+func holdSpace(dir Dir) (free func()) {
+	if !isOwnFile(dir.Path()) {
+		return func() {}
+	}
+	database, err := os.OpenFile(dir.Path(), os.O_WRONLY, 0)
+	if err != nil {
+		return func() {}
+	}
+	return func() {
+		freeBlocks(database)
+		_ = database.Close()
+	}
+}
+
+// destroy invalidates a database that this process has not attached, and frees its space.
+func destroy(dir Dir) error {
+	closeFiles, err := invalidate(dir)
+	closeFiles()
+	free := holdSpace(dir)
+	free()
+	return err
 }
 
 // invalidateIndex makes both a transaction in progress and all later transactions fail.

@@ -120,9 +120,7 @@ func (w *Workspace) Close() error {
 	w.closed = true
 	databases, _ := fs.Glob(os.DirFS(w.path), "*/*/db.sqlite")
 	for _, database := range databases {
-		closeFiles, err := invalidate(Dir(filepath.Join(w.path, filepath.Dir(database))))
-		closeFiles()
-		if err != nil {
+		if err := destroy(Dir(filepath.Join(w.path, filepath.Dir(database)))); err != nil {
 			return err
 		}
 	}
