@@ -105,7 +105,7 @@ func TestStandbyWithADamagedCopyRestoresTheHead(t *testing.T) {
 // The standby has seen an upload that the next owner has excluded, and whose page nothing later changes.
 func TestStandbyForgetsAStray(t *testing.T) {
 	s := newService(t)
-	o := s.replica().start(acme).grow(largeBytes).write("a", "b")
+	o := s.replica().start(acme).write("a").grow(largeBytes).write("b") // no later upload absorbs "a"
 	r := s.startStandby()
 	stray := o.chain[len(o.chain)-1]
 	path := s.dir + "/" + o.tenant.fileName(stray)
