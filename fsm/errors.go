@@ -86,16 +86,16 @@ func (e *InvariantError) Error() string {
 	return fmt.Sprintf("invariant violated for key %q: %s", e.Key, e.Problem)
 }
 
-// UnknownSnapshotError means that this binary does not support the format version of a snapshot or
-// backup, usually because a newer binary wrote it.
+// UnknownSnapshotError means that this binary does not support the entry version of a snapshot or
+// backup, usually because the cluster was upgraded.
 type UnknownSnapshotError struct{ Version uint64 }
 
 func (e *UnknownSnapshotError) Error() string {
-	if e.Version < snapshotVersion {
-		return fmt.Sprintf("unsupported pre-release format version %d", e.Version)
+	if e.Version < MinEntryVersion {
+		return preRelease(e.Version)
 	}
-	return fmt.Sprintf("unsupported format version %d (this binary supports up to %d): upgrade to a newer leasenode",
-		e.Version, snapshotVersion)
+	return fmt.Sprintf("unsupported entry version %d in a snapshot or backup (this binary supports up to %d): "+
+		"upgrade to a newer leasenode", e.Version, EntryVersion)
 }
 
 // CorruptSnapshotError means that the data is corrupt, truncated or not a snapshot.

@@ -122,7 +122,7 @@ func (f *FSM) Plant(record lease.Record, grantedAt uint64) error {
 
 // CheckSnapshot reads a snapshot without loading it.
 func CheckSnapshot(r io.Reader) error {
-	_, err := readSnapshot(r, discard{})
+	_, err := readSnapshot(r, EntryVersion, discard{})
 	return err
 }
 

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"hash"
 	"io"
+	"math"
 
 	"github.com/cespare/xxhash/v2"
 )
@@ -28,9 +29,9 @@ type loader interface {
 
 // readSnapshot reads and checks a whole snapshot, and passes its records and operations to into.
 // The caller may use them only if the error is nil. Memory is bounded by the largest frame.
-func readSnapshot(source io.Reader, into loader) (meta, error) {
+func readSnapshot(source io.Reader, maxVersion uint64, into loader) (meta, error) {
 	r := newFrameReader(source)
-	if err := r.header(snapshotMagic, snapshotVersion); err != nil {
+	if err := r.header(snapshotMagic, maxVersion); err != nil {
 		return meta{}, err
 	}
 	return readState(r, into)
@@ -38,9 +39,12 @@ func readSnapshot(source io.Reader, into loader) (meta, error) {
 
 // VerifySnapshot reads a snapshot, and checks its framing and its checksum. Its writer has checked
 // the content. Errors: those of source, [*CorruptSnapshotError], [*UnknownSnapshotError].
+//
+// It accepts any later version, so that a node that receives one stops in [FSM.Restore], instead of requesting the
+// snapshot again and again.
 func VerifySnapshot(source io.Reader) error {
 	r := newFrameReader(source)
-	err := r.header(snapshotMagic, snapshotVersion)
+	err := r.header(snapshotMagic, math.MaxUint64)
 	for kind := byte(0); err == nil && kind != frameEnd; {
 		kind, _, err = r.frame()
 	}
@@ -55,7 +59,7 @@ func VerifySnapshot(source io.Reader) error {
 // Errors: as for [VerifySnapshot].
 func SnapshotPosition(source io.Reader) (index, term uint64, err error) {
 	r := newFrameReader(source)
-	if err := r.header(snapshotMagic, snapshotVersion); err != nil {
+	if err := r.header(snapshotMagic, EntryVersion); err != nil {
 		return 0, 0, err
 	}
 	c := &checker{corrupt: r.corrupt, into: discard{}}
@@ -98,8 +102,8 @@ func (r *frameReader) corrupt(format string, args ...any) error {
 	return &CorruptSnapshotError{Offset: r.off, Problem: fmt.Sprintf(format, args...)}
 }
 
-// header reads the magic string and the format version, and checks that they are the given ones.
-func (r *frameReader) header(magic string, version uint64) error {
+// header reads the magic string, and a version between [MinEntryVersion] and maxVersion.
+func (r *frameReader) header(magic string, maxVersion uint64) error {
 	begins, err := r.bytes(len(magic))
 	if err != nil {
 		return err
@@ -112,7 +116,7 @@ func (r *frameReader) header(magic string, version uint64) error {
 	if err != nil {
 		return err
 	}
-	if written != version {
+	if written < MinEntryVersion || written > maxVersion {
 		return &UnknownSnapshotError{Version: written}
 	}
 	return nil

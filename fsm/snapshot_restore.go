@@ -12,7 +12,7 @@ import (
 //
 // It builds a new state file and switches to it only after verifying the whole snapshot, so an error leaves the state
 // unchanged. Reads in progress continue to see the old state. Errors: [*CorruptSnapshotError], and
-// [*UnknownSnapshotError] for an unsupported format.
+// [*UnknownSnapshotError] for an unsupported version, which also goes to [Config].OnFailure.
 //
 // A snapshot older than a previously restored one is verified and ignored (see [FSM.Snapshot]).
 func (f *FSM) Restore(source io.ReadCloser) error {
@@ -37,8 +37,8 @@ func (f *FSM) restore(source io.Reader) error {
 	deleteNext := func() { f.releaseFile(next) }
 
 	m, err := f.load(next, source)
-	if err == nil {
-		err = f.stopIfTooOldFor(m)
+	if unknown, ok := errors.AsType[*UnknownSnapshotError](err); ok {
+		f.onFailure(unknown) // raft would discard this error, and retry
 	}
 	if err != nil {
 		deleteNext()
@@ -67,17 +67,6 @@ func (f *FSM) checkOpen() error {
 	return nil
 }
 
-// stopIfTooOldFor fails if this binary cannot decode the log entries of the cluster whose snapshot has the meta m. It
-// then stops the node, instead of letting raft retry.
-func (f *FSM) stopIfTooOldFor(m meta) error {
-	if m.settings.EntryVersion <= f.maxEntryVersion {
-		return nil
-	}
-	err := &UnknownEntryError{Field: "version", Number: m.settings.EntryVersion, Latest: f.maxEntryVersion}
-	f.onFailure(err)
-	return err
-}
-
 // switchTo makes next the state file. Readers get it and its meta m at once.
 func (f *FSM) switchTo(next *stateFile, m meta) {
 	var old *stateFile
@@ -93,7 +82,7 @@ func (f *FSM) switchTo(next *stateFile, m meta) {
 // load fills an empty file from a snapshot, and returns the snapshot's [meta]: its log index, counters and settings.
 func (f *FSM) load(s *stateFile, snapshot io.Reader) (meta, error) {
 	b := &builder{file: s, limit: f.limits.LoadBytes}
-	m, err := readSnapshot(snapshot, b)
+	m, err := readSnapshot(snapshot, f.maxEntryVersion, b)
 	if err != nil {
 		return meta{}, err
 	}

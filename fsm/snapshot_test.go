@@ -137,13 +137,25 @@ func TestSnapshotRecordsAreCheckedAgainstDigest(t *testing.T) {
 	}
 }
 
-func TestSnapshotRejectsNewerVersion(t *testing.T) {
-	data := populated(t).snapshot()
-	data[versionAt]++
-	var unknown *fsm.UnknownSnapshotError
-	if err := newMachine(t).restore(fixChecksum(data)); !errors.As(err, &unknown) || unknown.Version != 4 {
-		t.Errorf("Restore() = %v, want an UnknownSnapshotError for version 4", err)
-	}
+// An upgraded node must write what the older members can read, until the cluster has raised its entry version.
+func TestSnapshotAndBackupFollowTheEntryVersion(t *testing.T) {
+	const next = fsm.EntryVersion + 1
+	upgraded := newMachineWith(t, fsm.Config{EntryVersion: next})
+	older := newMachine(t)
+	require.NoError(t, older.restore(upgraded.snapshot()), "before the opening entry")
+	upgraded.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime}))
+	upgraded.mustApply(acquire("k", "x", "", time.Second))
+	require.NoError(t, older.restore(upgraded.snapshot()))
+	require.NoError(t, backupError(upgraded.backup()))
+
+	upgraded.log(fsm.EncodeChanges(fsm.RaiseEntryVersion(next)))
+	raised := upgraded.snapshot()
+	tooNew := &fsm.UnknownSnapshotError{Version: next}
+	require.EqualError(t, backupError(upgraded.backup()), tooNew.Error())
+	require.NoError(t, fsm.VerifySnapshot(bytes.NewReader(raised)), "an older node must get as far as Restore")
+	require.ErrorContains(t, older.restore(raised), tooNew.Error())
+	require.Equal(t, []error{tooNew}, older.failures)
+	require.NoError(t, upgraded.restore(raised))
 }
 
 // Each case stores a record with Plant, which checks nothing. Writing a snapshot must then detect the records that are

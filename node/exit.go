@@ -19,8 +19,8 @@ const (
 	ExitStorage = 10
 	// ExitHung: the disk hung.
 	ExitHung = 11
-	// ExitDiverged: the state diverged, or a log entry is unsupported, malformed or violates an
-	// invariant. A restart helps only if the state file alone was corrupt.
+	// ExitDiverged: the state diverged, a log entry or snapshot is unsupported, or an entry is malformed or
+	// violates an invariant. A restart helps only if the state file alone was corrupt.
 	ExitDiverged = 12
 	// ExitCorrupt: the data directory is corrupt. A restart does not help.
 	ExitCorrupt = 13
@@ -40,6 +40,7 @@ func ExitCode(err error) int {
 		gap       *storage.GapError
 		diverged  *DivergedError
 		unknown   *fsm.UnknownEntryError
+		newer     *fsm.UnknownSnapshotError
 		malformed *fsm.CorruptEntryError
 		broken    *fsm.InvariantError
 		rollback  *peer.RolledBackError
@@ -56,7 +57,8 @@ func ExitCode(err error) int {
 		return ExitStorage
 	case errors.As(err, &corrupt), errors.As(err, &gap):
 		return ExitCorrupt
-	case errors.As(err, &diverged), errors.As(err, &unknown), errors.As(err, &malformed), errors.As(err, &broken):
+	case errors.As(err, &diverged), errors.As(err, &malformed), errors.As(err, &broken),
+		errors.As(err, &unknown), errors.As(err, &newer):
 		return ExitDiverged
 	default:
 		return 1

@@ -14,13 +14,12 @@ import (
 func snapshotProblem(path string, index uint64, err error) (Problem, bool) {
 	p := Problem{Part: PartSnapshot, File: path, Index: index}
 	corrupt, isCorrupt := errors.AsType[*fsm.CorruptSnapshotError](err)
-	_, unknownFormat := errors.AsType[*fsm.UnknownSnapshotError](err)
-	_, unknownEntries := errors.AsType[*fsm.UnknownEntryError](err)
+	_, isUnsupported := errors.AsType[*fsm.UnknownSnapshotError](err)
 	switch {
 	case isCorrupt:
 		p.Kind = Corrupt
 		p.Location = fmt.Sprintf("offset %d", corrupt.Offset)
-	case unknownFormat, unknownEntries:
+	case isUnsupported:
 		p.Kind = Unsupported
 		p.Location = "file contents"
 	default:
