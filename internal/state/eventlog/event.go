@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"unsafe"
 
 	"github.com/leasenode/leasenode/lease"
 )
@@ -34,7 +35,7 @@ type event struct {
 
 // eventBytes is the size of the event struct. For all limits in bytes, an event counts as that plus its
 // strings.
-const eventBytes = 56
+const eventBytes = int(unsafe.Sizeof(event{}))
 
 // groupBuilder collects the events of a group, so that the group is allocated once, at its final size.
 type groupBuilder struct {
