@@ -11,6 +11,7 @@ import (
 
 	"github.com/gofrs/flock"
 
+	"github.com/leasenode/leasenode/internal/base/atomicfile"
 	"github.com/leasenode/leasenode/internal/base/dirowner"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
@@ -21,7 +22,7 @@ func lockDirectory(dir string) (*flock.Flock, error) {
 	if err := dirowner.Check(dir, 0o600); err != nil {
 		return nil, unusable(dir, err)
 	}
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := createDirectory(dir); err != nil {
 		return nil, unusable(dir, err)
 	}
 	lock := flock.New(filepath.Join(dir, "lock"))
@@ -36,6 +37,16 @@ func lockDirectory(dir string) (*flock.Flock, error) {
 		return nil, errors.Join(inUse, lock.Close())
 	}
 	return lock, nil
+}
+
+// createDirectory durably creates the data directory. It leaves an existing one alone, because the node may have no
+// permission to sync its parent.
+func createDirectory(dir string) error {
+	_, err := os.Stat(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return atomicfile.MkdirAll(dir, 0o700)
+	}
+	return err
 }
 
 // unusable returns the error for an unwritable data directory. In a container, the usual cause is a
