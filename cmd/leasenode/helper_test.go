@@ -8,9 +8,15 @@ import (
 	"os"
 )
 
-// runHelper lets the shell scripts of tests run the test binary as "relay ADDRESS". That listens on $PORT, as an
-// application would, and forwards to the test's server. With other arguments, runHelper returns.
+// runHelper lets tests run the test binary as another program. With other arguments, it returns.
+//
+//   - "leasenode ARG..." is the command itself.
+//   - "relay ADDRESS" listens on $PORT, as an application would, and forwards to the test's server.
 func runHelper(args []string) {
+	if len(args) > 0 && args[0] == "leasenode" {
+		os.Args = args
+		main()
+	}
 	if len(args) != 2 || args[0] != "relay" {
 		return
 	}

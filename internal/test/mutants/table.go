@@ -18,6 +18,7 @@ func Table() []Mutant {
 		identities(),
 		members(),
 		versions(),
+		syncs(),
 		holders(),
 		databases(),
 		health(),
