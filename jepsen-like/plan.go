@@ -32,6 +32,11 @@ func (c *runConfig) plan() error {
 		return usagef("this platform cannot pause processes: select other faults with --faults")
 	}
 
+	c.powerCuts = slices.ContainsFunc(kinds, nemesis.CutsPower)
+	if err := cluster.CheckPowerCuts(); c.powerCuts && err != nil {
+		return usagef("--faults: %v", err)
+	}
+
 	byBinary := c.splitByBinary(kinds)
 	c.node = c.chooseNode(byBinary)
 	if c.node != chaosNode {

@@ -112,6 +112,7 @@ type runConfig struct {
 	settings
 	schedule     nemesis.Schedule
 	omitted      []nemesis.Kind // faults that the node binary does not support
+	powerCuts    bool           // a fault cuts the power
 	serviceKeys  int            // --keys for the clients of a service
 	servicePause time.Duration  // --pause for the clients of a service
 	binary       string         // of the nodes

@@ -43,6 +43,7 @@ func (t *chaosRun) startCluster(ctx context.Context) (system, error) {
 		Binary:    t.binary,
 		OldBinary: t.oldBinary,
 		Broken:    t.broken,
+		PowerCuts: t.powerCuts,
 		OnEvent:   t.recorder.AddEvent,
 		Now:       t.now,
 	})

@@ -44,6 +44,12 @@ type Target interface {
 	SetMember(node int, member MemberState) error
 }
 
+// PowerSwitch is a [Target] that supports power failures.
+type PowerSwitch interface {
+	// CutPower kills the nodes at the same time, and discards what they have not synced.
+	CutPower(nodes []int) error
+}
+
 // LinkState holds the faults of a directed link. The zero value is healthy.
 type LinkState struct {
 	// Cut partitions the link. Data is held until it heals, and new connections get no response.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -40,6 +39,8 @@ type Config struct {
 	OldBinary string
 	// Broken names a bug to inject into chaosnode, if any.
 	Broken string
+	// PowerCuts enables [Cluster.CutPower]. See [CheckPowerCuts] for what it needs.
+	PowerCuts bool
 	// Flags are added to the command line of each node.
 	Flags []string
 	// OnEvent, if set, receives node events. Calls are serialized, and must not call the cluster.
@@ -148,10 +149,7 @@ func (c *Cluster) prepare() error {
 			log:     filepath.Join(c.cfg.Dir, nodeName(i)+".log"),
 		}
 		m.args = c.arguments(m, addrs.peers[i], strings.Join(peerList, ","))
-		if entries, err := os.ReadDir(m.dir); err == nil && len(entries) > 0 {
-			return fmt.Errorf("directory %s is not empty", m.dir)
-		}
-		if err := os.MkdirAll(m.dir, 0o755); err != nil {
+		if err := m.createDir(); err != nil {
 			return err
 		}
 		c.members = append(c.members, m)

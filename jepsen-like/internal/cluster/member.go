@@ -23,6 +23,7 @@ type member struct {
 	api      string // where it listens for clients
 	dir, log string
 	args     []string
+	volume   *volume // holds dir; nil unless the power can be cut
 
 	// clock and disk are the current faults. Only the Target methods access them.
 	clock faults.ClockState
@@ -38,6 +39,21 @@ type member struct {
 	// removed is set if the node exited because it was removed from the cluster. Its next start wipes the
 	// data directory.
 	removed bool
+}
+
+// createDir creates the empty data directory.
+func (m *member) createDir() error {
+	if entries, err := os.ReadDir(m.dir); err == nil && len(entries) > 0 {
+		return fmt.Errorf("directory %s is not empty", m.dir)
+	}
+	if !m.cluster.cfg.PowerCuts {
+		return os.MkdirAll(m.dir, 0o755)
+	}
+	err := os.MkdirAll(m.cluster.cfg.Dir, 0o755)
+	if err == nil {
+		m.volume, err = openVolume(m.dir)
+	}
+	return err
 }
 
 // running returns the live process, or nil.
@@ -188,6 +204,9 @@ func (m *member) close() (err error) {
 	if last := m.latestProcess(); last != nil {
 		<-last.exited
 		last.wg.Wait()
+	}
+	if m.volume != nil {
+		err = errors.Join(err, m.volume.close())
 	}
 	return err
 }

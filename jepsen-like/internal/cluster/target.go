@@ -3,6 +3,7 @@ package cluster
 import (
 	"errors"
 	"fmt"
+	"sync"
 
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
@@ -15,6 +16,27 @@ func (c *Cluster) Nodes() int { return len(c.members) }
 
 // Kill implements [faults.Target].
 func (c *Cluster) Kill(node int) error { return c.withMember("kill", node, (*member).kill) }
+
+// CutPower implements [faults.PowerSwitch].
+func (c *Cluster) CutPower(nodes []int) error {
+	if !c.cfg.PowerCuts {
+		return errors.New("the cluster was opened without PowerCuts")
+	}
+	errs := make([]error, len(nodes))
+	var cuts sync.WaitGroup
+	for i, node := range nodes {
+		cuts.Go(func() {
+			errs[i] = c.withMember("cut the power of", node, func(m *member) error {
+				if err := m.kill(); err != nil {
+					return err
+				}
+				return m.volume.loseUnsynced()
+			})
+		})
+	}
+	cuts.Wait()
+	return errors.Join(errs...)
+}
 
 // Start implements [faults.Target].
 func (c *Cluster) Start(node int) error { return c.withMember("start", node, (*member).start) }

@@ -18,7 +18,7 @@ func (r *runner) applyState(want *targetState) error {
 	achieved := *want
 	achieved.paused = make([]bool, len(want.paused))
 
-	var errs []error
+	errs := []error{r.applyPower(want)}
 	for node := range want.links {
 		r.applyLinks(want, node)
 		change := nodeChange{target: r.target, node: node, actual: r.current.ofNode(node), want: want.ofNode(node)}
@@ -34,6 +34,24 @@ func (r *runner) applyState(want *targetState) error {
 	}
 	r.current = &achieved
 	return errors.Join(errs...)
+}
+
+// applyPower cuts the power of all nodes that lose it at once, so that none has time to sync what another has lost.
+func (r *runner) applyPower(want *targetState) error {
+	var nodes []int
+	for node, powerless := range want.powerless {
+		if powerless && !r.current.powerless[node] {
+			nodes = append(nodes, node)
+		}
+	}
+	if len(nodes) == 0 {
+		return nil
+	}
+	target, ok := r.target.(faults.PowerSwitch)
+	if !ok {
+		return errors.New("the target does not support power failures")
+	}
+	return target.CutPower(nodes)
 }
 
 // applyLinks updates the links from one node to its peers, and those between that node and the clients.

@@ -14,6 +14,7 @@ type targetState struct {
 	links         [][]faults.LinkState // links[from][to] is one direction between two nodes
 	clients       []faults.LinkState   // between all clients and the node
 	process       []processState
+	powerless     []bool // its process is then killed
 	paused        []bool
 	clocks        []faults.ClockState
 	disks         []faults.DiskState
@@ -36,6 +37,7 @@ func newTargetState(nodes, holders int) *targetState {
 		links:         make([][]faults.LinkState, nodes),
 		clients:       make([]faults.LinkState, nodes),
 		process:       make([]processState, nodes),
+		powerless:     make([]bool, nodes),
 		paused:        make([]bool, nodes),
 		clocks:        make([]faults.ClockState, nodes),
 		disks:         make([]faults.DiskState, nodes),
@@ -101,6 +103,7 @@ func (ts *targetState) addProcessFault(step Step, nodes []int) {
 	}
 	for _, node := range ts.orAll(nodes) {
 		ts.process[node] = max(ts.process[node], how)
+		ts.powerless[node] = ts.powerless[node] || CutsPower(step.Kind)
 	}
 }
 

@@ -60,6 +60,8 @@ const (
 	SlowRestart  Kind = "slow-restart"
 	Restarts     Kind = "restarts"
 	Transfer     Kind = "transfer"
+	PowerLeader  Kind = "power-leader"
+	PowerAll     Kind = "power-all"
 
 	PauseNode     Kind = "pause"
 	PauseLeader   Kind = "pause-leader"
@@ -115,7 +117,7 @@ type About struct {
 	// Text is a short description.
 	Text string
 	// Explicit is set for a fault that must be selected by its own name, because it violates leasenode's
-	// assumptions, or needs a service with /readyz. Its group and "all" exclude it.
+	// assumptions, or needs root or a service with /readyz. Its group and "all" exclude it.
 	Explicit bool
 }
 
@@ -152,6 +154,8 @@ func Kinds() []About {
 		{Kind: SlowRestart, Group: Process, Text: "keep a node down for most of the phase"},
 		{Kind: Restarts, Group: Process, Text: "kill and restart a node repeatedly"},
 		{Kind: Transfer, Group: Process, Text: "stop the leader gracefully (SIGTERM), which transfers leadership"},
+		{Kind: PowerLeader, Group: Process, Text: "cut the leader's power: unsynced data is lost; needs root", Explicit: true},
+		{Kind: PowerAll, Group: Process, Text: "cut the power of all nodes; needs root", Explicit: true},
 
 		{Kind: PauseNode, Group: Pause, Text: "pause a node (SIGSTOP), then resume it"},
 		{Kind: PauseLeader, Group: Pause, Text: "pause the leader"},
@@ -206,6 +210,9 @@ func Kinds() []About {
 		{Kind: LoseStore, Group: Owner, Text: "require recovery while a replica lacks the --store", Explicit: true},
 	}
 }
+
+// CutsPower reports whether a kind needs a [faults.PowerSwitch].
+func CutsPower(kind Kind) bool { return kind == PowerLeader || kind == PowerAll }
 
 // GroupOf returns the group of a kind, or "" if there is no such kind.
 func GroupOf(kind Kind) Group {

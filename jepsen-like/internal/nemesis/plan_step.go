@@ -25,7 +25,7 @@ func (p *planner) drawTargets(step *Step) {
 	switch step.Kind {
 	case Isolate, Flapping, KillNode, KillSnapshot, PauseNode, SlowRestart, Restarts, TransferMember:
 		step.Nodes = nodes[:1]
-	case IsolateLeader, KillLeader, PauseLeader, Transfer:
+	case IsolateLeader, KillLeader, PauseLeader, Transfer, PowerLeader:
 		step.Nodes = nodes[:1]
 		step.Leader = true
 	case LoseIncoming, LoseOutgoing, MTU, LoseDisk, RemoveMember, DemoteMember:
@@ -42,7 +42,7 @@ func (p *planner) drawTargets(step *Step) {
 		step.Nodes = nodes[:majority]
 	case PauseHolder:
 		step.Holder = p.random.IntN(max(1, p.Holders))
-	case ClockBeyond, KillAll:
+	case ClockBeyond, KillAll, PowerAll:
 		step.Nodes = allNodes
 	default: // network, client, clock and disk faults
 		step.Nodes = nodes[:1]
@@ -63,7 +63,7 @@ func (p *planner) drawParameters(step *Step, length time.Duration) {
 		step.Every = p.between(200*time.Millisecond, time.Second)
 	case SlowRestart:
 		step.For = length * 3 / 4
-	case KillNode, KillLeader, KillMajority, KillAll, Transfer:
+	case KillNode, KillLeader, KillMajority, KillAll, Transfer, PowerLeader, PowerAll:
 		step.For = p.between(shortestFault, 2*time.Second)
 	case KillSnapshot: // long enough for a snapshot to start
 		step.For = p.between(2*time.Second, 5*time.Second)

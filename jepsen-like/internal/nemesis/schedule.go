@@ -149,6 +149,6 @@ func needsNode(kind Kind) bool {
 	case Network, Client, Clock, Slow:
 		return false
 	default:
-		return kind != PauseHolder && kind != KillAll
+		return kind != PauseHolder && kind != KillAll && kind != PowerAll
 	}
 }
