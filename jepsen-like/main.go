@@ -1,6 +1,6 @@
 // Command jepsen-like injects faults into a leasenode cluster and checks its guarantees. It runs
-// real processes on the local machine, with a proxy on every link, and does not need root. A seed
-// determines the faults and the workload. It is installed as leasenode-chaos.
+// real processes on the local machine, with a proxy on every link, and needs root only to cut the power.
+// A seed determines the faults and the workload. It is installed as leasenode-chaos.
 //
 //	go run ./jepsen-like --nodes 3 --time 60s --faults all --seed 7 --out DIR
 //
