@@ -96,6 +96,17 @@ func versions() []Mutant {
 			Test: "TestUpgradeWaitsForLearner",
 		},
 		{
+			Name: "snapshot-in-version-of-binary",
+			Rule: "a snapshot or backup has the entry version of its state",
+			Edits: []Edit{{
+				File: "fsm/snapshot.go",
+				Old:  "max(m.settings.EntryVersion, MinEntryVersion)",
+				New:  "uint64(EntryVersion)",
+			}},
+			Package: "./fsm",
+			Test:    "TestSnapshotAndBackupFollowTheEntryVersion",
+		},
+		{
 			Name: "limit-of-the-program",
 			Rule: "the state machine uses the replicated limits, not the binary's defaults",
 			Edits: []Edit{{
