@@ -11,11 +11,18 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/internal/base/connlimit"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
+
+// The proxy has two clocks, and the cheaper one stops during a suspend. TestClockIsBootTime, in package holder, shows
+// that the holder's does not.
+func TestLeaseClockCountsSuspend(t *testing.T) {
+	require.IsType(t, holder.NewClock(), newSystem().leaseClock)
+}
 
 // The proxy gives up on a request, and the application responds only afterward. That response must still count as
 // proof that the application has not hung.
