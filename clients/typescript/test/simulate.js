@@ -38,7 +38,8 @@ export function simulate(t, respond, { nodes = ['a', 'b', 'c'], ...options } = {
     clock: () => now,
     onWarning: (message) => warnings.push(message),
     fetch: async (url, { signal, body }) => {
-      const attempt = { node: new URL(url).host, at: now, signal, ...JSON.parse(body) };
+      const { host: node, pathname: path } = new URL(url);
+      const attempt = { node, path, at: now, signal, ...JSON.parse(body) };
       attempts.push(attempt);
       const response = await respond(attempts.length - 1, attempt);
       return {
