@@ -18,7 +18,7 @@ import (
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
-// TestLock runs commands under lock on a real cluster, and finally kills its nodes.
+// TestLock runs commands under lock on a real cluster.
 //
 // Three processes take part. "lock" renews the lease. Its child, the "guard", runs the command and enforces the
 // deadlines. The command is a shell script. In a typical subtest:
@@ -29,36 +29,33 @@ import (
 func TestLock(t *testing.T) {
 	t.Parallel()
 	d := startDev(t, 3)
-	t.Run("up", func(t *testing.T) {
-		for name, test := range map[string]func(*testing.T, *devCluster){
-			"environment and exit": lockPassesEnvironmentAndExitCode,
-			"mutual exclusion":     lockMutualExclusion,
-			"slots":                lockSlots,
-			"quiet":                lockQuiet,
-			"killed":               lockKilled,
-			"guard killed":         lockGuardKilled,
-			"stopped":              lockStopped,
-			"signals before start": lockSignalsBeforeStart,
-			"drains":               lockDrains,
-			"evicted":              lockEvicted,
-			"sd_notify":            lockNotifies,
-			"leftovers":            lockLeftovers,
-			"leftovers may finish": lockLeftoversFinish,
-			"lost":                 lockLost,
-			"manual release":       lockManualRelease,
-			"cannot be executed":   lockNotExecutable,
-			"in a terminal":        lockTerminal,
-			"from the background":  lockForeground,
-			"shared terminal":      lockSharesTerminal,
-			"Ctrl-C in a script":   lockInterruptsScript,
-		} {
-			t.Run(name, func(t *testing.T) {
-				t.Parallel()
-				test(t, d)
-			})
-		}
-	})
-	t.Run("down", func(t *testing.T) { lockLosesCluster(t, d) })
+	for name, test := range map[string]func(*testing.T, *devCluster){
+		"environment and exit": lockPassesEnvironmentAndExitCode,
+		"mutual exclusion":     lockMutualExclusion,
+		"slots":                lockSlots,
+		"quiet":                lockQuiet,
+		"killed":               lockKilled,
+		"guard killed":         lockGuardKilled,
+		"stopped":              lockStopped,
+		"signals before start": lockSignalsBeforeStart,
+		"drains":               lockDrains,
+		"evicted":              lockEvicted,
+		"sd_notify":            lockNotifies,
+		"leftovers":            lockLeftovers,
+		"leftovers may finish": lockLeftoversFinish,
+		"lost":                 lockLost,
+		"manual release":       lockManualRelease,
+		"cannot be executed":   lockNotExecutable,
+		"in a terminal":        lockTerminal,
+		"from the background":  lockForeground,
+		"shared terminal":      lockSharesTerminal,
+		"Ctrl-C in a script":   lockInterruptsScript,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			test(t, d)
+		})
+	}
 }
 
 // lockProcess is a running lock whose command is a shell script.
@@ -71,8 +68,14 @@ type lockProcess struct {
 // lock runs a script under the lock of a key, in its own directory.
 func (d *devCluster) lock(t *testing.T, key, script string, flags ...string) *lockProcess {
 	t.Helper()
+	return startLock(t, d.endpoints(), key, script, flags...)
+}
+
+// startLock is [devCluster.lock] for any endpoints.
+func startLock(t *testing.T, endpoints, key, script string, flags ...string) *lockProcess {
+	t.Helper()
 	l := &lockProcess{key: key, dir: t.TempDir()}
-	args := append([]string{"lock", key, "--endpoints", d.endpoints()}, flags...)
+	args := append([]string{"lock", key, "--endpoints", endpoints}, flags...)
 	l.program = launch(t, append(args, "--", "sh", "-c", "cd "+quote.ShellWord(l.dir)+"\n"+script)...)
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -155,11 +158,14 @@ const (
 	// forkingScript records the PIDs of its guard, of a child, of a daemon that leaves the process group, and its own.
 	forkingScript = "echo $PPID >guard; sleep 100 & echo $! >child; " +
 		"setsid sleep 100 & echo $! >daemon; echo $$ >self; wait\n"
-	// beats touches the file "beat" in a loop, so that its modification time shows when the script last ran.
+	// beats touches the file "beat" in a loop, which shows that the script runs.
 	beats = "while :; do : >beat; sleep 0.05; done\n"
 	// ignoreTermScript only prints a SIGTERM that it receives, and beats until it is killed.
 	ignoreTermScript = "trap 'echo SIGTERM' TERM; echo $PPID >guard; echo $$ >self; " + beats
 )
+
+// reportOverlap returns a script for the next owner, which prints "overlap" if the process pid is still alive.
+func reportOverlap(pid int) string { return fmt.Sprintf(`if kill -0 %d; then echo overlap; fi`, pid) }
 
 // forkedPIDs waits for the PIDs that forkingScript records, and returns them by name.
 func (l *lockProcess) forkedPIDs(t *testing.T) map[string]int {
@@ -245,7 +251,7 @@ func lockGuardKilled(t *testing.T, d *devCluster) {
 }
 
 // lockStopped pauses lock with SIGSTOP, so that it cannot renew. The guard must kill the command before the next owner
-// begins, whose script prints "overlap" if the first command is still alive.
+// begins.
 func lockStopped(t *testing.T, d *devCluster) {
 	// The test has to wait for the lease to expire, so it wants a short TTL. Under load, a short lease can be fenced
 	// before the script starts. In that case, try again with twice the TTL.
@@ -263,7 +269,7 @@ func lockStopped(t *testing.T, d *devCluster) {
 	}
 	self := l.pid(t, "self")
 	l.signal(t, syscall.SIGSTOP)
-	next := d.lock(t, l.key, fmt.Sprintf(`if kill -0 %d; then echo overlap; fi`, self))
+	next := d.lock(t, l.key, reportOverlap(self))
 	got := next.awaitExit(t, exitOK)
 	assert.Empty(t, got.stdout, "output of the next owner")
 	l.signal(t, syscall.SIGCONT)
@@ -339,38 +345,26 @@ func lockNotExecutable(t *testing.T, d *devCluster) {
 	d.assertFree(t, "broken")
 }
 
-// lastBeat returns when a script with beats ran last.
-func (l *lockProcess) lastBeat(t *testing.T) time.Time {
-	t.Helper()
-	info, err := os.Stat(filepath.Join(l.dir, "beat"))
-	require.NoError(t, err)
-	return info.ModTime()
-}
-
-// lockLosesCluster kills all nodes while three commands run: one that exits on SIGTERM, one that does not, and one
-// whose guard is paused. Each must be gone within the TTL.
-func lockLosesCluster(t *testing.T, d *devCluster) {
-	const ttl = 20 * time.Second // a command gets a tenth of it to stop, which must outlast a stall of the machine
-	graceful := d.lock(t, "graceful", `trap 'echo SIGTERM; exit 0' TERM; : >beat; echo $$ >self; `+beats, "--quiet", "--ttl", ttl.String())
-	stubborn := d.lock(t, "stubborn", ignoreTermScript, "--ttl", ttl.String())
-	unguarded := d.lock(t, "unguarded", ignoreTermScript, "--ttl", ttl.String())
-	pids := map[string]int{}
+// Three commands lose the cluster: one that exits on SIGTERM, one that does not, and one whose guard is paused. Each
+// must be gone before its successor begins.
+func TestLockEndsItsCommandInAPartition(t *testing.T) {
+	t.Parallel()
+	const ttl = "20s" // a command gets a tenth of it to stop, which must outlast a stall of the machine
+	lost, working := twoRoutes(t)
+	graceful := startLock(t, lost.Addr(), "graceful", `trap 'echo SIGTERM; exit 0' TERM; echo $$ >self; `+beats, "--quiet", "--ttl", ttl)
+	stubborn := startLock(t, lost.Addr(), "stubborn", ignoreTermScript, "--ttl", ttl)
+	unguarded := startLock(t, lost.Addr(), "unguarded", ignoreTermScript, "--ttl", ttl)
+	var successors []*lockProcess
 	for _, l := range []*lockProcess{graceful, stubborn, unguarded} {
-		pids[l.key] = l.pid(t, "self")
+		successors = append(successors, startLock(t, working.Addr(), l.key, reportOverlap(l.pid(t, "self"))))
 	}
 	require.NoError(t, syscall.Kill(unguarded.pid(t, "guard"), syscall.SIGSTOP))
-	require.NoError(t, syscall.Kill(pids["graceful"], syscall.SIGSTOP)) // needs SIGCONT to handle SIGTERM
-	for _, n := range d.ready.Nodes {
-		d.kill(t, n.ID)
+	require.NoError(t, syscall.Kill(graceful.pid(t, "self"), syscall.SIGSTOP)) // needs SIGCONT to handle SIGTERM
+	lost.Close()
+	for _, next := range successors {
+		assert.Empty(t, next.awaitExit(t, exitOK).stdout, "output of the next owner of %s", next.key)
 	}
-	// The last successful renewals were sent before this.
-	down := time.Now()
-	for _, l := range []*lockProcess{graceful, stubborn, unguarded} {
-		polltest.Eventually(t, waitTimeout, l.key+" is gone", func() bool { return processExited(pids[l.key]) })
-		if took := l.lastBeat(t).Sub(down); took > ttl {
-			t.Errorf("%s has outlived its lease by %v", l.key, took-ttl)
-		}
-	}
+
 	messages := []string{"fenced from", "(lease_expired_locally, unreachable)", "sh was terminated"}
 	assert.Equal(t, "SIGTERM\n", graceful.awaitExit(t, exitLost, messages...).stdout, "output of the graceful command")
 	assert.NotContains(t, graceful.stderr.String(), "killed")

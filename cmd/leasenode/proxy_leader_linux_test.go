@@ -14,7 +14,7 @@ import (
 
 // These tests run a command only on the leader, under a real guard. See [proxied] for $RELAY.
 
-func startLeaderProxy(t *testing.T, cluster *testcluster.Cluster, script string, flags ...string) *proxied {
+func startLeaderProxy(t *testing.T, cluster clusterAccess, script string, flags ...string) *proxied {
 	return startProxy(t, cluster, append(flags, fixedKeyFlag, "--", "sh", "-c", script)...)
 }
 
@@ -25,29 +25,35 @@ func (p *proxied) awaitResponse(want string) {
 
 func TestLeaderCommandEndsBeforeItsSuccessorStarts(t *testing.T) {
 	t.Parallel()
-	for name, fault := range map[string]func(leader *proxied, command int){
-		"crash":        func(_ *proxied, command int) { _ = syscall.Kill(command, syscall.SIGKILL) },
-		"hang":         func(_ *proxied, command int) { _ = syscall.Kill(command, syscall.SIGSTOP) },
-		"shutdown":     func(p *proxied, _ int) { p.terminate(p.t) },
-		"proxy killed": func(p *proxied, _ int) { p.signal(p.t, syscall.SIGKILL) },
-		"proxy paused": func(p *proxied, _ int) { p.signal(p.t, syscall.SIGSTOP) },
+	type victim struct {
+		*proxied
+		command int // its PID
+		route   route
+	}
+	for name, fault := range map[string]func(leader victim){
+		"crash":        func(v victim) { _ = syscall.Kill(v.command, syscall.SIGKILL) },
+		"hang":         func(v victim) { _ = syscall.Kill(v.command, syscall.SIGSTOP) },
+		"shutdown":     func(v victim) { v.terminate(v.t) },
+		"proxy killed": func(v victim) { v.signal(v.t, syscall.SIGKILL) },
+		"proxy paused": func(v victim) { v.signal(v.t, syscall.SIGSTOP) },
+		"partition":    func(v victim) { v.route.Close() },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			cluster := testcluster.New(t, 1)
+			leaderRoute, standbyRoute := twoRoutes(t)
 			flags := []string{"--ttl", "4s", "--drain-timeout", "1s", "--hang-timeout", "1h"}
 			if name == "hang" {
 				flags = append(flags, "--hang-timeout", "4s")
 			}
-			leader := startLeaderProxy(t, cluster, `trap "" TERM; setsid sleep 1000 & echo $$ $!; exec $RELAY`, flags...)
+			leader := startLeaderProxy(t, leaderRoute, `trap "" TERM; setsid sleep 1000 & echo $$ $!; exec $RELAY`, flags...)
 			leader.awaitResponse("200 main1")
 			command, daemon := leader.pids()
 			reportSurvivor := fmt.Sprintf(`kill -0 %d 2>/dev/null && echo survivor; echo epoch $LEASENODE_EPOCH; `, daemon)
-			standby := startLeaderProxy(t, cluster, reportSurvivor+"exec $RELAY", flags...)
+			standby := startLeaderProxy(t, standbyRoute, reportSurvivor+"exec $RELAY", flags...)
 			require.Equal(t, "200 main1", standby.get(standby.url+"/get"))
 			require.Empty(t, standby.stdout.String(), "a standby must not run the command")
 
-			fault(leader, command)
+			fault(victim{leader, command, leaderRoute})
 			standby.await("the standby runs the command", func() bool { return strings.Contains(standby.stdout.String(), "epoch") })
 			require.Equal(t, "epoch 2\n", standby.stdout.String())
 			standby.awaitResponse("200 main2")

@@ -59,7 +59,7 @@ type proxied struct {
 const hang = 0
 
 // startProxy returns a proxy that is ready, with the application of [proxied.listen].
-func startProxy(t *testing.T, cluster *testcluster.Cluster, flags ...string) *proxied {
+func startProxy(t *testing.T, cluster clusterAccess, flags ...string) *proxied {
 	t.Helper()
 	p := launchProxy(t, cluster, flags...)
 	if slices.Contains(flags, supervisedScript) {
@@ -71,12 +71,12 @@ func startProxy(t *testing.T, cluster *testcluster.Cluster, flags ...string) *pr
 }
 
 // launchProxy returns a proxy that is waiting for its application.
-func launchProxy(t *testing.T, cluster *testcluster.Cluster, flags ...string) *proxied {
+func launchProxy(t *testing.T, cluster clusterAccess, flags ...string) *proxied {
 	t.Helper()
 	return launchProxyIn(t, cluster, os.TempDir(), flags...)
 }
 
-func launchProxyIn(t *testing.T, cluster *testcluster.Cluster, tempDir string, flags ...string) *proxied {
+func launchProxyIn(t *testing.T, cluster clusterAccess, tempDir string, flags ...string) *proxied {
 	t.Helper()
 	addrs := porttest.Addrs(t, 4)
 	listenAddr, metricsAddr, upstreamAddr, behindRelayAddr := addrs[0], addrs[1], addrs[2], addrs[3]
@@ -422,6 +422,28 @@ func TestProxyWithholdsAResponseAfterAPauseAndKeepsItsApplication(t *testing.T) 
 	require.Contains(t, <-response, "502")
 	p.awaitSeen("stop k1")
 	require.Equal(t, "200 k2", p.get(p.url+"/t/k/get"))
+}
+
+// The owner of k loses the cluster. Its application must have got the stop callback when its successor's gets the start.
+func TestProxyStopsAKeyInAPartitionBeforeItsSuccessorStarts(t *testing.T) {
+	t.Parallel()
+	lost, working := twoRoutes(t)
+	owner := startProxy(t, lost, "--callback", "/hook")
+	require.Equal(t, "200 k1", owner.get(owner.url+"/t/k/get"))
+	next := launchProxy(t, working, "--callback", "/hook")
+	next.serve(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("Leasenode-Event") == "start" {
+			fmt.Fprint(&next.seen, owner.seen.String())
+		}
+	}))
+	next.awaitReady()
+
+	lost.Close()
+	next.await("the successor starts k", func() bool {
+		next.get(next.url + "/t/k/get")
+		return next.seen.String() != ""
+	})
+	require.Contains(t, next.seen.String(), "stop k1", "what the owner's application had seen")
 }
 
 // Without a command, the proxy cannot kill an application that hangs, or see one exit. It must let the key expire, and
