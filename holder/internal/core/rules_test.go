@@ -2,6 +2,7 @@ package core_test
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -81,6 +82,40 @@ func TestExpiresWithinCoversADeferredRenewal(t *testing.T) {
 	w.send()
 	w.flush()
 	require.GreaterOrEqual(t, w.core.ExpiresWithin(&l.Lease), l.grant.end()-w.now)
+}
+
+// A successful response extends the lease only if it names the lease's own owner and epoch.
+func TestRenewalOfAnotherGrantIsNotCounted(t *testing.T) {
+	for name, change := range map[string]func(*lease.Record){
+		"later epoch":   func(r *lease.Record) { r.Epoch++ },
+		"earlier epoch": func(r *lease.Record) { r.Epoch-- },
+		"another owner": func(r *lease.Record) { r.Owner = "other" },
+	} {
+		w := newWorld(t, 1)
+		l := w.grantMany(1)[0]
+		deadline := l.view.Deadline
+		w.pause(time.Second)
+		r := w.core.Renew(&l.Lease)
+		outcome := w.renew(w.core.Request(r))
+		change(&outcome.Result.Record)
+		require.ErrorIs(t, w.core.Renewed(r, outcome), lease.ErrOutcomeUnknown, name)
+		require.Equal(t, deadline, l.view.Deadline, name)
+	}
+}
+
+// The cluster takes a forgotten lease out of its session. The holder must stop counting on the session as soon as the
+// forget may have been applied, and renew the lease individually, which attaches it again.
+func TestForgetDetachesTheLease(t *testing.T) {
+	for name, err := range map[string]error{"success": nil, "unknown outcome": lease.ErrOutcomeUnknown} {
+		w, l := withAttached(t)
+		require.True(t, l.view.Attached, name)
+		l.grant.detach()
+		w.core.Forgotten(&l.Lease, lease.Outcome{Err: err})
+		require.False(t, l.view.Attached, name)
+		w.run(2 * ttl)
+		require.True(t, l.view.Attached, name)
+		require.Nil(t, l.view.Fence, name)
+	}
 }
 
 // A forget, which declares the key's data erased, takes the lease out of its session. If its outcome is unknown, a
