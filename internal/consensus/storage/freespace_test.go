@@ -115,6 +115,44 @@ func TestFullDiskAcceptsReplacementEntries(t *testing.T) {
 	})
 }
 
+// raft adopts a leader's configuration even if the write fails, so that write may use the reserve. No other may: a
+// follower can reject a configuration, and a leader appends one on its own.
+func TestFullDiskAcceptsOnlyALeadersConfiguration(t *testing.T) {
+	for name, tc := range map[string]struct {
+		leads    bool
+		types    []raft.LogType
+		accepted bool
+	}{
+		"leader's configuration":   {leads: true, types: []raft.LogType{raft.LogConfiguration}, accepted: true},
+		"follower's configuration": {types: []raft.LogType{raft.LogConfiguration}},
+		"leader's command":         {leads: true, types: []raft.LogType{raft.LogCommand}},
+		"configuration in a batch": {leads: true, types: []raft.LogType{raft.LogConfiguration, raft.LogCommand}},
+	} {
+		bubble.Test(t, func(t *testing.T) {
+			var free atomic.Uint64
+			free.Store(defaultFreeBytes)
+			cfg := config(t, t.TempDir())
+			cfg.Free = func(string) (uint64, error) { return free.Load(), nil }
+			cfg.IsLeader = func() bool { return tc.leads }
+			s := open(t, cfg)
+			free.Store(0)
+			time.Sleep(time.Second)
+
+			logs := entries(1, uint64(len(tc.types)), 1)
+			for i, log := range logs {
+				log.Type = tc.types[i]
+			}
+			err := s.Logs.StoreLogs(logs)
+			if tc.accepted {
+				assert.NoError(t, err, name)
+			} else {
+				assert.ErrorAs(t, err, new(*storage.FullError), name)
+			}
+			closeStores(t, s)
+		})
+	}
+}
+
 // No time passes on the fake clock, so no periodic check of the disk runs. The stores must count the written bytes
 // themselves, and stop near 3 MiB: the 4 MiB of the disk, less the reserve.
 func TestReserveHoldsDuringWriteBurst(t *testing.T) {
