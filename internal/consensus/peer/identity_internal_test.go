@@ -3,26 +3,61 @@ package peer
 import (
 	"errors"
 	"os"
-	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 )
 
-// A directory in the place of the temporary file makes writes fail. The failed changes must not count as
-// stored, or repeating them would write nothing.
+// A directory in the place of the temporary file makes writes fail. A failed change must not count as stored, or
+// repeating it would write nothing.
 func TestIdentityWriteIsRetried(t *testing.T) {
-	dir := t.TempDir()
-	identity, err := OpenIdentity(dir, "n1")
-	obstacle := filepath.Join(dir, IdentityFile+".new")
-	require.NoError(t, errors.Join(err, os.Mkdir(obstacle, 0o700)))
 	members := InitialMembership(Table{{ID: "n1"}, {ID: "n2"}})
-	start := LastStart{StartCount: 2}
-	if identity.update(members) == nil || identity.setLastStart("n2", start) == nil {
-		t.Fatal("write succeeded, want an error")
+	for name, change := range map[string]func(*Identity) error{
+		"join":       func(i *Identity) error { return i.Join(members, i.Settings) },
+		"joined":     (*Identity).SetJoined,
+		"membership": func(i *Identity) error { return i.update(members) },
+		"last start": func(i *Identity) error { return i.setLastStart("n2", LastStart{StartCount: 2}) },
+		"progress":   func(i *Identity) error { return i.checkpoint(7) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			identity, err := OpenIdentity(t.TempDir(), "n1")
+			require.NoError(t, err)
+			before := readFile(t, identity.path)
+			obstacle := identity.path + ".new"
+			require.NoError(t, os.Mkdir(obstacle, 0o700))
+			require.Error(t, change(identity))
+			require.Error(t, change(identity), "the second attempt")
+
+			require.NoError(t, os.Remove(obstacle))
+			require.NoError(t, change(identity))
+			want, err := identity.encode()
+			require.NoError(t, err)
+			require.NotEqual(t, before, string(want))
+			require.Equal(t, string(want), readFile(t, identity.path))
+		})
 	}
-	require.NoError(t, errors.Join(os.Remove(obstacle), identity.update(members), identity.setLastStart("n2", start)))
-	if stored, err := ReadIdentity(dir); err != nil || !stored.Membership.Exists() || stored.LastStarts["n2"] != start {
-		t.Errorf("ReadIdentity() = %+v, %v; want the membership and the last start of n2", stored, err)
+}
+
+// A write can fail after it has replaced the file, in the sync of the directory. The previous contents then no longer
+// count as stored either.
+func TestIdentityIsRewrittenAfterAWriteWithUnknownOutcome(t *testing.T) {
+	identity, err := OpenIdentity(t.TempDir(), "n1")
+	require.NoError(t, err)
+	before := readFile(t, identity.path)
+	write := identity.write
+	identity.write = func(path string, data []byte, mode os.FileMode) error {
+		return errors.Join(write(path, data, mode), errors.New("cannot sync the directory"))
 	}
+	require.Error(t, identity.checkpoint(7))
+
+	identity.write = write
+	require.NoError(t, identity.save())
+	require.Equal(t, before, readFile(t, identity.path))
+}
+
+func readFile(t *testing.T, path string) string {
+	t.Helper()
+	raw, err := os.ReadFile(path)
+	require.NoError(t, err)
+	return string(raw)
 }
