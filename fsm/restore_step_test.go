@@ -129,6 +129,7 @@ func TestRestoreInSteps(t *testing.T) {
 			t.Errorf("progress after finish = %+v, want 2 keys and a hold-off of 1m", got)
 		}
 	}
+	m = m.restored() // the hold-off must survive a snapshot too
 	m.since = time.Minute
 	rejected(time.Second)
 
