@@ -72,6 +72,7 @@ type caller struct {
 	name   string
 	random *rand.Rand
 	known  map[string]knowledge // by key
+	held   string               // the key that the client believes it holds, or ""
 }
 
 // knowledge is what a client remembers of a key.
@@ -103,6 +104,15 @@ func (c *caller) learn(op history.Op) {
 		known.lastAcquire = op
 	}
 	c.known[op.Key] = known
+
+	// A falsified request is rejected too. The client then abandons a valid lease, so some leases expire.
+	released := op.Kind == history.Release && op.Outcome == history.OK
+	switch {
+	case op.Kind == history.Acquire && op.Outcome == history.OK && op.Owner == c.name:
+		c.held = op.Key
+	case op.Key == c.held && (released || op.Outcome == history.Lost):
+		c.held = ""
+	}
 }
 
 // sleep returns true after d, or false if ctx ends first.

@@ -66,6 +66,22 @@ func TestClientsSendEveryKind(t *testing.T) {
 	})
 }
 
+func TestClientsMostlyRenewAndReleaseWhatTheyHold(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		sent, succeeded := map[history.Kind]int{}, map[history.Kind]int{}
+		for _, op := range runClients(t, leasetest.NewMemory(lease.NewSystemClock()), 1) {
+			sent[op.Kind]++
+			if op.Outcome == history.OK {
+				succeeded[op.Kind]++
+			}
+		}
+		for _, kind := range []history.Kind{history.Renew, history.Release} {
+			require.Greater(t, succeeded[kind], sent[kind]/2, "%s, of %d", kind, sent[kind])
+		}
+		require.Less(t, succeeded[history.Release], succeeded[history.Acquire]*3/4, "too few leases were left to expire")
+	})
+}
+
 func TestClientsAreDeterministic(t *testing.T) {
 	requests := func(seed uint64) (keys map[string][]string) {
 		keys = map[string][]string{}

@@ -10,7 +10,8 @@ import (
 )
 
 // This file chooses the operations of [Clients], in two steps. draw() makes all random choices. next() combines them
-// with what the client has learned from responses: each key's latest epoch, and its own last acquire.
+// with what the client has learned from responses: each key's latest epoch, its own last acquire, and the
+// key that it holds.
 
 // drawn holds the random choices for one operation. All fields are always drawn, even if they go unused.
 // Otherwise one different response would change all later choices of the same seed.
@@ -23,24 +24,31 @@ type drawn struct {
 	owner       int     // the client to impersonate, if the owner is falsified
 	falsifyRoll float64 // from 0 to 1; selects the field to falsify, if any
 	retryRoll   float64 // from 0 to 1; decides whether to retry the last acquire
+	holderRoll  float64 // from 0 to 1; decides whether to renew or release the key that the client holds
 	requestID   string
 }
 
-// weights gives each kind's frequency in percent.
+// A client that holds a key mostly renews or releases it. On a random key, those would nearly always be rejected.
+const (
+	chanceToRenew   = 0.5
+	chanceToRelease = 0.2
+)
+
+// weights gives each kind's frequency in percent, among the operations on a random key.
 var weights = []struct {
 	kind    history.Kind
 	percent int
 }{
-	{history.Acquire, 30},
-	{history.Renew, 18},
-	{history.Release, 9},
+	{history.Acquire, 41},
+	{history.Renew, 4},
+	{history.Release, 2},
 	{history.Forget, 5},
 	{history.Evict, 2},
 	{history.EvictNow, 2},
 	{history.Retire, 4},
 	{history.RetireWithFloor, 2},
-	{history.Get, 19},
-	{history.GetStale, 9},
+	{history.Get, 25},
+	{history.GetStale, 13},
 }
 
 func (c *caller) draw() drawn {
@@ -53,6 +61,7 @@ func (c *caller) draw() drawn {
 		owner:       c.random.IntN(c.Clients),
 		falsifyRoll: c.random.Float64(),
 		retryRoll:   c.random.Float64(),
+		holderRoll:  c.random.Float64(),
 	}
 	// Most TTLs are 0.3 to 1.5 s. One in six is up to 3.5 s longer.
 	extraTTL := time.Duration(c.random.IntN(3500)) * time.Millisecond
@@ -77,8 +86,9 @@ func kindAt(chance int) history.Kind {
 // next builds an operation from d and the client's view of the key.
 func (c *caller) next(d drawn) (history.Op, Endpoint) {
 	to := c.Endpoints[d.endpoint]
-	op := history.Op{Client: c.name, Kind: d.kind, Key: c.keyName(d.key)}
-	if !to.supports(d.kind) || slices.Contains(c.Omit, d.kind) {
+	op := history.Op{Client: c.name}
+	op.Kind, op.Key = c.choose(d)
+	if !to.supports(op.Kind) || slices.Contains(c.Omit, op.Kind) {
 		op.Kind = history.Get
 	}
 	known := c.known[op.Key]
@@ -101,11 +111,23 @@ func (c *caller) next(d drawn) (history.Op, Endpoint) {
 	}
 
 	op.Owner = c.name
-	if d.kind == history.Acquire || d.kind == history.Renew {
+	if op.Kind == history.Acquire || op.Kind == history.Renew {
 		op.TTL = d.ttl
 	}
 	c.falsify(&op, d)
 	return op, to
+}
+
+// choose returns the kind and the key of the next operation.
+func (c *caller) choose(d drawn) (history.Kind, string) {
+	switch {
+	case c.held != "" && d.holderRoll < chanceToRenew:
+		return history.Renew, c.held
+	case c.held != "" && d.holderRoll < chanceToRenew+chanceToRelease:
+		return history.Release, c.held
+	default:
+		return d.kind, c.keyName(d.key)
+	}
 }
 
 // chanceToRetry returns the probability of resending an acquire with the same request ID.
