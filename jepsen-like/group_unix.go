@@ -4,6 +4,7 @@ package main
 
 import (
 	"errors"
+	"os"
 	"os/exec"
 	"syscall"
 
@@ -17,7 +18,38 @@ func shellArgs(command string) []string { return []string{"/bin/sh", "-c", comma
 func ownGroup(cmd *exec.Cmd) { cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} }
 
 func terminateGroup(cmd *exec.Cmd) error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM) }
-func killGroup(cmd *exec.Cmd) error      { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+
+// startGuarded starts cmd, and kills its process group when the harness exits, for any reason, or calls kill.
+//
+// A workload does not watch its parent as a node does, so a shell does it, whose input ends with the harness. This
+// guard has its own group, which neither Ctrl-C nor a fault reaches. The new process tells it which group to kill, and
+// only then executes cmd: the harness could die before it has done so.
+func startGuarded(cmd *exec.Cmd) (kill func(), err error) {
+	input, pipe, err := os.Pipe()
+	if err != nil {
+		return nil, err
+	}
+	defer input.Close()
+	guard := exec.Command("/bin/sh", "-c", `read -r group && { read -r end; kill -s KILL -- "-$group"; }`)
+	guard.Stdin = input
+	ownGroup(guard)
+	if err := guard.Start(); err != nil {
+		return nil, errors.Join(err, pipe.Close())
+	}
+	kill = func() {
+		_ = pipe.Close()
+		_ = guard.Wait() // it fails if the group is already empty
+	}
+
+	cmd.Path = guard.Path
+	cmd.Args = append(shellArgs(`echo $$ >&3 && exec "$0" "$@" 3>&-`), cmd.Args...)
+	cmd.ExtraFiles = []*os.File{pipe}
+	if err := cmd.Start(); err != nil {
+		kill()
+		return nil, err
+	}
+	return kill, nil
+}
 
 func pauseTree(cmd *exec.Cmd) error  { return signalTree(cmd, syscall.SIGSTOP) }
 func resumeTree(cmd *exec.Cmd) error { return signalTree(cmd, syscall.SIGCONT) }

@@ -55,6 +55,7 @@ type holderProcess struct {
 	name          string
 	spec          holderSpec
 	cmd           *exec.Cmd
+	killGroup     func() // see startGuarded
 	stdin         io.Closer
 	stdout        io.ReadCloser
 	log           *os.File
@@ -104,7 +105,8 @@ func (set *holderSet) launch(spec holderSpec) (*holderProcess, error) {
 		return nil, errors.Join(err, hp.log.Close())
 	}
 
-	if err := hp.cmd.Start(); err != nil {
+	hp.killGroup, err = startGuarded(hp.cmd)
+	if err != nil {
 		return nil, errors.Join(fmt.Errorf("start %s: %w", strings.Join(spec.args, " "), err), hp.log.Close())
 	}
 	set.recordEvent(hp, "started", "")
@@ -253,7 +255,7 @@ func (set *holderSet) finish(hp *holderProcess, deadline time.Time) error {
 		_ = hp.stdout.Close() // a daemon that it has started may keep the pipe open
 		<-hp.done
 	}
-	_ = killGroup(hp.cmd) // leftover children
+	hp.killGroup() // leftover children
 
 	var problems []error
 	if hp.invalidReport != nil {

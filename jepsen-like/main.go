@@ -56,7 +56,10 @@ func main() {
 		env.args = env.args[1:]
 		os.Exit(runChaosnode(ctx, env))
 	}
-	// The first signal stops the run gracefully. A second one kills the process.
+	// Ctrl-C also ends a reader of the output, such as tee. Writes must then fail, and not kill the harness before
+	// it has cleaned up. Ignoring the signal would do that too, but child processes would inherit it.
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
+	// The first signal stops the run gracefully. A second one kills the process, and its children then exit.
 	context.AfterFunc(ctx, stop)
 	os.Exit(run(ctx, env))
 }
