@@ -79,7 +79,7 @@ func TestSlowClusterStaysAvailable(t *testing.T) {
 func TestKillDuringSnapshot(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
-	takenAndKilled := regexp.MustCompile(`snapshots: [1-9]\d* taken, \d+ received, [1-9]\d* interrupted by a kill`)
+	takenAndKilled := regexp.MustCompile(`snapshots: [1-9]\d* taken, \d+ installed, [1-9]\d* interrupted by a kill`)
 	// The size of the log triggers snapshots, so a slow machine needs a longer run.
 	for _, length := range []string{"20s", "1m", "3m"} {
 		r := chaosWith(t, t.Context(), "--time", length, "--seed", "23", "--faults", "kill-snapshot,slow-restart")

@@ -83,8 +83,8 @@ func runChaosnode(ctx context.Context, env environment) int {
 		}
 	}
 
-	// The harness sends commands for the clock and the disk on standard input, and reads replies and events,
-	// such as snapshots, from standard output. The node stops when the input closes.
+	// The harness sends commands for the clock and the disk on standard input, and reads replies and events
+	// from standard output. The node stops when the input closes.
 	if o.controlled {
 		// The write fails only if the harness has exited.
 		drive.OnEvent = func(e faults.Event) { _ = control.WriteEvent(env.stdout, e) }

@@ -43,18 +43,22 @@ func countOps(ops []history.Op) opCounts {
 
 // countSnapshots summarizes the completed and interrupted snapshots.
 func countSnapshots(events []history.NodeEvent) string {
-	var taken, received, killed int
+	var taken, installed, killed int
 	for _, e := range events {
 		switch {
-		case e.What == faults.SnapshotTaken:
+		case e.What == history.SnapshotTaken:
 			taken++
-		case e.What == faults.SnapshotReceived:
-			received++
+		case e.What == history.SnapshotInstalled:
+			installed++
 		case e.What == faults.Killed && e.Detail != "": // Detail names the step of the snapshot
 			killed++
 		}
 	}
-	return fmt.Sprintf("%d taken, %d received, %d interrupted by a kill", taken, received, killed)
+	text := fmt.Sprintf("%d taken, %d installed", taken, installed)
+	if killed > 0 {
+		text += fmt.Sprintf(", %d interrupted by a kill", killed)
+	}
+	return text
 }
 
 // slowest returns the longest recovery time and the number of recoveries that timed out.

@@ -193,7 +193,7 @@ func TestNodeRecoversFromKillDuringSnapshot(t *testing.T) {
 		s.acquire(client, rand.Text())
 	}
 	isPeerSnapshot := func(e history.NodeEvent) bool {
-		return e.Node != s.Names()[node] && e.What == faults.SnapshotTaken
+		return e.Node != s.Names()[node] && e.What == history.SnapshotTaken
 	}
 	// peerSnapshots counts the snapshots that the two others have taken so far.
 	peerSnapshots := func() int {
@@ -225,7 +225,7 @@ func TestNodeRecoversFromKillDuringSnapshot(t *testing.T) {
 	s.eventually("the node takes snapshots again", func() bool {
 		s.acquire(client, rand.Text())
 		return slices.ContainsFunc(s.recorded()[earlierEvents:], func(e history.NodeEvent) bool {
-			return e.Node == s.Names()[node] && e.What == faults.SnapshotTaken
+			return e.Node == s.Names()[node] && e.What == history.SnapshotTaken
 		})
 	})
 	// The intended deaths are recorded as "killed". "exited" would mean that the node gave up with an error.
@@ -233,7 +233,7 @@ func TestNodeRecoversFromKillDuringSnapshot(t *testing.T) {
 		t.Errorf("events = %v, want no exit", s.eventKinds(node))
 	}
 	s.eventually("the healed node has completed a snapshot", func() bool {
-		return slices.Contains(s.eventKinds(healed), faults.SnapshotTaken)
+		return slices.Contains(s.eventKinds(healed), history.SnapshotTaken)
 	})
 	s.awaitReady() // fails if a node has died
 }

@@ -124,11 +124,12 @@ func (s *fixture) acquire(client *client.Client, key string) lease.Result {
 	return result
 }
 
-// eventKinds returns what happened to a node, in order.
+// eventKinds returns what happened to a node, in order. It omits elections, which can happen at any time.
 func (s *fixture) eventKinds(node int) []string {
 	var eventKinds []string
 	for _, e := range s.recorded() {
-		if e.Node == s.Names()[node] {
+		isElection := e.What == history.BecameLeader || e.What == history.LostLeadership
+		if e.Node == s.Names()[node] && !isElection {
 			eventKinds = append(eventKinds, e.What)
 		}
 	}

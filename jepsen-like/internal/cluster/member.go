@@ -31,7 +31,7 @@ type member struct {
 	// hadFatalDiskFault is set when a fatal disk fault (see isFatal) ends. A write may just have failed, in which case
 	// the node is still running, but about to exit. So the next call of start gives it time to exit.
 	hadFatalDiskFault bool
-	// starts counts its processes.
+	// starts counts its processes, and the turns of the old binary that it has skipped.
 	starts int
 
 	mu   sync.Mutex
@@ -83,19 +83,23 @@ func (m *member) start() error {
 	if err := m.logStart(); err != nil {
 		return err
 	}
+	log, err := m.openLog()
+	if err != nil {
+		return err
+	}
 	binary, version := m.nextBinary()
 	m.starts++
 	command := proccluster.Command{Name: m.id, Path: binary, Args: m.args, Log: m.log}
-	p, err := launch(command, m.cluster.cfg.Program, func(e faults.Event) { m.cluster.recordEvent(m, e.What, e.Detail) })
+	p, err := launch(command, m.cluster.cfg.Program)
 	if err != nil {
-		return err
+		return errors.Join(err, log.Close())
 	}
 
 	m.mu.Lock()
 	m.last = p
 	m.mu.Unlock()
 	m.cluster.recordEvent(m, "started", version)
-	go m.watchExit(p)
+	go m.watchExit(p, log)
 
 	// Clock and disk faults outlive a restart, so send them to the new process. Only a chaosnode takes
 	// commands.
@@ -119,6 +123,14 @@ func (m *member) nextBinary() (binary, version string) {
 		return cfg.OldBinary, "old binary"
 	default:
 		return cfg.Binary, "new binary"
+	}
+}
+
+// UpgradeAtNextStart makes a node's next start use Binary rather than OldBinary. It has no effect on the first node.
+// Like the methods of [faults.Target], it is for one goroutine at a time.
+func (c *Cluster) UpgradeAtNextStart(node int) {
+	if m := c.members[node]; m.starts%2 == 0 {
+		m.starts++
 	}
 }
 

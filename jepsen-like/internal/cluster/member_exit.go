@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"fmt"
+	"os"
 	"time"
 
 	"github.com/leasenode/leasenode/internal/chaos/faults"
@@ -56,9 +57,9 @@ func (m *member) timeToExit(p *process) time.Duration {
 	}
 }
 
-// watchExit waits for p to exit, records the event, and closes p.exited.
-func (m *member) watchExit(p *process) {
-	<-p.Done()
+// watchExit follows the log of p until it exits, records the exit, and closes p.exited.
+func (m *member) watchExit(p *process, log *os.File) {
+	m.followLog(p, log)
 	m.cluster.network.down(m.index)
 	killDetail := p.awaitOutput() // the node's report that it has killed itself, or ""
 	switch {

@@ -4,6 +4,17 @@ import (
 	"testing"
 )
 
+func TestUpgradeAtNextStartSkipsOldBinary(t *testing.T) {
+	for starts := range 4 {
+		c := &Cluster{cfg: Config{Binary: "new", OldBinary: "old"}}
+		c.members = []*member{{cluster: c}, {cluster: c, index: 1, starts: starts}}
+		c.UpgradeAtNextStart(1)
+		if got, _ := c.members[1].nextBinary(); got != "new" {
+			t.Errorf("after %d starts: nextBinary() = %s, want new", starts, got)
+		}
+	}
+}
+
 func TestNodesAlternateBinaries(t *testing.T) {
 	c := &Cluster{cfg: Config{Binary: "new", OldBinary: "old"}}
 	for index, binaries := range [][]string{{"old", "old", "old"}, {"old", "new", "old"}} {

@@ -42,11 +42,11 @@ type process struct {
 	killed bool // by the harness
 }
 
-// launch starts a process. For a chaosnode, onEvent receives its events.
-func launch(c proccluster.Command, program Program, onEvent func(faults.Event)) (*process, error) {
+// launch starts a process.
+func launch(c proccluster.Command, program Program) (*process, error) {
 	p := &process{exited: make(chan struct{})}
 	if program == Chaosnode {
-		return p, p.launchControlled(c, onEvent)
+		return p, p.launchControlled(c)
 	}
 	var err error
 	p.Process, err = proccluster.Start(c)
@@ -54,7 +54,7 @@ func launch(c proccluster.Command, program Program, onEvent func(faults.Event)) 
 }
 
 // launchControlled starts a chaosnode with pipes for the protocol of package control.
-func (p *process) launchControlled(c proccluster.Command, onEvent func(faults.Event)) error {
+func (p *process) launchControlled(c proccluster.Command) error {
 	nodeIn, commands, err := os.Pipe()
 	if err != nil {
 		return err
@@ -83,13 +83,13 @@ func (p *process) launchControlled(c proccluster.Command, onEvent func(faults.Ev
 		defer commands.Close()
 		defer responses.Close()
 		defer close(p.outputDone)
-		p.readOutput(responses, onEvent)
+		p.readOutput(responses)
 	})
 	return nil
 }
 
 // readOutput dispatches a chaosnode's output until EOF.
-func (p *process) readOutput(in io.Reader, onEvent func(faults.Event)) {
+func (p *process) readOutput(in io.Reader) {
 	defer close(p.responses)
 	lines := json.NewDecoder(in)
 	for {
@@ -103,8 +103,6 @@ func (p *process) readOutput(in io.Reader, onEvent func(faults.Event)) {
 		case response.Event.What == faults.Killed:
 			// [member.watchExit] records this event, once the process has exited.
 			p.killDetail = response.Event.Detail
-		default:
-			onEvent(*response.Event)
 		}
 	}
 }

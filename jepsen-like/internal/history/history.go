@@ -57,6 +57,17 @@ func (run *Run) Leases() map[string]string {
 	return leases
 }
 
+// Succeeded counts the successful operations of one kind.
+func (run *Run) Succeeded(kind Kind) int {
+	n := 0
+	for _, op := range run.Ops {
+		if op.Kind == kind && op.Outcome == OK {
+			n++
+		}
+	}
+	return n
+}
+
 // Replica returns the harness's name for the replica that acquires leases as owner. If none is known, it
 // returns owner.
 func (run *Run) Replica(owner string) string {
@@ -258,7 +269,7 @@ type Fault struct {
 // NodeEvent is a lifecycle event of a node or holder process.
 type NodeEvent struct {
 	Node string        `json:"node"`
-	What string        `json:"what"` // started, killed, stopped, continued, exited, snapshot taken, snapshot received
+	What string        `json:"what"` // started, killed, stopped, continued, exited, or one of the constants below
 	At   time.Duration `json:"at"`
 	// Detail is the exit code and last log line for "exited", or the failpoint for "killed".
 	Detail string `json:"detail,omitempty"`
@@ -266,6 +277,18 @@ type NodeEvent struct {
 
 // StoppedByHarness is the [NodeEvent.Detail] of the exit of a holder that did not exit by itself.
 const StoppedByHarness = "stopped by the harness"
+
+// Values of [NodeEvent.What] that come from a node's log. Leadership also ends when the node exits or is killed.
+const (
+	BecameLeader      = "became leader" // Detail has the term
+	LostLeadership    = "lost leadership"
+	SnapshotTaken     = "snapshot taken"
+	SnapshotInstalled = "snapshot installed" // from the leader
+)
+
+// NoSnapshotTransfer is the [NodeEvent.What] of a follower that the harness could not make install a snapshot. Detail
+// has the reason.
+const NoSnapshotTransfer = "no snapshot transfer"
 
 // Values of [NodeEvent.What] for owner faults, which disable the owner of a key so that another must take over.
 const (

@@ -125,6 +125,13 @@ func (r *Recorder) AddFault(f Fault) { r.add(jsonLine{Fault: &f}) }
 // AddEvent adds an event.
 func (r *Recorder) AddEvent(e NodeEvent) { r.add(jsonLine{Event: &e}) }
 
+// Events returns a copy of the events so far. It is much cheaper than [Recorder.Run].
+func (r *Recorder) Events() []NodeEvent {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.run.Events)
+}
+
 // SetStored replaces the stored history.
 func (r *Recorder) SetStored(entries []lease.HistoryEntry) {
 	r.add(jsonLine{Stored: entriesToJSON(entries)})

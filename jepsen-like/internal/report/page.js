@@ -1,7 +1,8 @@
 'use strict';
 // This script draws the timeline of a chaos report, and lets the reader pan and zoom it. From top
-// to bottom, the timeline shows the faults, the owners of each key, and the events of each process.
-// A violation is drawn over them as a mark: a red frame with a numbered flag.
+// to bottom, the timeline shows the faults, the owners of each key, and the events of each process,
+// with the terms in which it led. A violation is drawn over them as a mark: a red frame with a
+// numbered flag.
 //
 // The page defines `data`, which is the type timeline in timeline.go. Times are in milliseconds,
 // and sizes in CSS pixels. The timeline is one canvas. Only the visible time window is drawn, so
@@ -43,16 +44,16 @@
     killed: ['✕', '--ink'],
     exited: ['✕', '--ink'],
     'snapshot taken': ['◆', '--quiet'],
-    'snapshot received': ['◇', '--quiet'],
+    'snapshot installed': ['◇', '--quiet'],
   };
 
   // The data has one-letter field names, to keep the report small.
   const readBar = ({ f, u, o, e }) => ({ from: f, until: u, owner: o, epoch: e });
-  const readFault = ({ f, u, text }) => ({ from: f, until: u, text });
+  const readPeriod = ({ f, u, text }) => ({ from: f, until: u, text });
   const readMark = ({ f, u, n, key, text }) => ({ from: f, until: u, number: n, key, text });
 
   const byStart = (a, b) => a.from - b.from;
-  const faults = data.faults.map(readFault);
+  const faults = data.faults.map(readPeriod);
   const faultRows = assignFaultRows();
   // The key of a mark is an index into data.keys, or -1 if the violation is not about one key.
   const marks = data.marks.map(readMark).sort(byStart);
@@ -280,7 +281,8 @@
     ctx.fillText(caption, box.left + padding, box.top + box.height / 2 + 0.5);
   }
 
-  // drawNodes draws a line for each process, with a sign for each of its events.
+  // drawNodes draws a line for each process, with a bar for each of its terms as the leader, and
+  // a sign for each of its events.
   function drawNodes(ctx) {
     ctx.textAlign = 'center';
     ctx.font = '12px system-ui, sans-serif';
@@ -288,6 +290,7 @@
       const y = nodeTop(row) + nodeRowHeight / 2;
       ctx.strokeStyle = theme('--line');
       drawLine(ctx, labelWidth, y, width(), y);
+      drawTerms(ctx, node, y);
 
       for (const event of node.events) {
         if (event.at < view.from || event.at > view.until) continue;
@@ -300,6 +303,20 @@
         hotspots.push({ left: x - 7, right: x + 7, top: y - 8, bottom: y + 8, text });
       }
     });
+  }
+
+  function drawTerms(ctx, node, y) {
+    const height = nodeRowHeight - 4;
+    const top = y - height / 2;
+    ctx.fillStyle = theme('--leader');
+    for (const term of node.terms.map(readPeriod).filter(isInView)) {
+      const left = xAt(term.from);
+      const right = Math.max(xAt(term.until), left + 1.5);
+      ctx.fillRect(left, top, right - left, height);
+
+      const text = () => `${node.name} is the leader, ${term.text}\n${formatPeriod(term)}`;
+      hotspots.push({ left, right, top, bottom: top + height, text });
+    }
   }
 
   function describeEvent(node, event) {

@@ -93,6 +93,20 @@ func visualizations(t *testing.T, dir string) []string {
 	return found
 }
 
+func TestReportShowsWhichNodeLedWhen(t *testing.T) {
+	run := history.Run{Info: history.Info{Length: 9 * time.Second}, Events: []history.NodeEvent{
+		{Node: "n1", What: history.BecameLeader, At: 1 * time.Second, Detail: "term=2"},
+		{Node: "n1", What: history.LostLeadership, At: 2 * time.Second},
+		{Node: "n2", What: history.BecameLeader, At: 3 * time.Second, Detail: "term=3"},
+		{Node: "n1", What: "killed", At: 4 * time.Second},
+		{Node: "n2", What: "killed", At: 5 * time.Second},
+		{Node: "n1", What: history.BecameLeader, At: 6 * time.Second, Detail: "term=4"},
+	}}
+	_, page := writeReport(t, reportDir(t, "leaders"), run, check.Options{})
+	require.Contains(t, page, `"terms":[{"f":1000,"u":2000,"text":"term=2"},{"f":6000,"u":9000,"text":"term=4"}]},{"name":"n2"`)
+	require.Contains(t, page, `"terms":[{"f":3000,"u":5000,"text":"term=3"}]`)
+}
+
 func TestReportOfPassingRun(t *testing.T) {
 	dir := reportDir(t, "pass")
 	verdict, page := writeReport(t, dir, exampleRun(time.Minute, 16, keys(6), nil), check.Options{
@@ -255,7 +269,7 @@ func TestTimelineShowsOnlyWorkloadKeys(t *testing.T) {
 		t.Error("want a timeline row for the client's key and none for the probe's")
 	}
 	for _, want := range []string{
-		"'snapshot taken': ['◆'", "'snapshot received': ['◇'", "killed: ['✕'", "`process ${node.name}`",
+		"'snapshot taken': ['◆'", "'snapshot installed': ['◇'", "killed: ['✕'", "`process ${node.name}`",
 	} {
 		if !strings.Contains(page, want) {
 			t.Errorf("the page lacks %q", want)

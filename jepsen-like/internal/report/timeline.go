@@ -48,6 +48,15 @@ type faultBand struct {
 type nodeLine struct {
 	Name   string      `json:"name"`
 	Events []nodeEvent `json:"events"`
+	Terms  []term      `json:"terms"`
+}
+
+// term is a time for which a node considered itself the leader. Those of two nodes can overlap, for example while
+// the former leader is paused.
+type term struct {
+	From  float64 `json:"f"`
+	Until float64 `json:"u"`
+	Text  string  `json:"text"`
 }
 
 type nodeEvent struct {
@@ -215,10 +224,31 @@ func nodeLines(run history.Run) []nodeLine {
 		events[e.Node] = append(events[e.Node], nodeEvent{At: millis(e.At), What: e.What, Detail: e.Detail})
 	}
 	rows := []nodeLine{}
+	end := millis(lengthOf(run))
 	for _, node := range slices.Sorted(maps.Keys(events)) {
-		rows = append(rows, nodeLine{Name: node, Events: events[node]})
+		rows = append(rows, nodeLineOf(node, events[node], end))
 	}
 	return rows
+}
+
+// nodeLineOf turns a node's events of leadership into terms. A term that does not end lasts until end.
+func nodeLineOf(name string, events []nodeEvent, end float64) nodeLine {
+	line := nodeLine{Name: name, Events: []nodeEvent{}, Terms: []term{}}
+	for _, e := range events {
+		endsTerm := slices.Contains([]string{history.LostLeadership, "killed", "exited"}, e.What)
+		if endsTerm && len(line.Terms) > 0 {
+			last := &line.Terms[len(line.Terms)-1]
+			last.Until = min(last.Until, e.At)
+		}
+		switch e.What {
+		case history.BecameLeader:
+			line.Terms = append(line.Terms, term{From: e.At, Until: end, Text: e.Detail})
+		case history.LostLeadership:
+		default:
+			line.Events = append(line.Events, e)
+		}
+	}
+	return line
 }
 
 // localViewBars merges the local views of each grant where they overlap or touch.
