@@ -4,7 +4,9 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -21,6 +23,7 @@ import (
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/jepsen-like/internal/check"
 	"github.com/leasenode/leasenode/jepsen-like/internal/faulty"
+	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
 // These tests run the whole harness, with real processes. chaosWith takes its command line, and expect checks
@@ -33,8 +36,10 @@ func TestLeasenodePasses(t *testing.T) {
 	r.expect(
 		t, exitPass, "PASS", "  pass     watch", "omitted faults: kill-snapshot, clock-fast, ",
 		"stalled-disks (these require --node chaosnode)", "rerun:  leasenode-chaos --chaosnode",
-		"--seed 11", "recovery: ",
+		"--seed 11", "recovery: ", "  pass     load", "  pass     snapshots",
 	)
+	require.Regexp(t, `[1-9]\d+ renewals and [1-9]\d+ releases succeeded`, r.stdout)
+	require.Regexp(t, `snapshots: [1-9]\d* taken, [1-9]\d* installed`, r.stdout)
 	for _, name := range []string{historyFile, "report.html", "nodes/n1.log", "nodes/n3.log", "holders/h3.log"} {
 		info, err := os.Stat(filepath.Join(r.dir, name))
 		if err != nil || (info.Size() == 0 && !strings.HasPrefix(name, "holders")) {
@@ -42,7 +47,7 @@ func TestLeasenodePasses(t *testing.T) {
 		}
 	}
 	rechecked := command(t.Context(), "--check", r.dir)
-	rechecked.expect(t, exitPass, "PASS", "--seed 11", "omitted faults: kill-snapshot, ")
+	rechecked.expect(t, exitPass, "PASS", "--seed 11", "omitted faults: kill-snapshot, ", "  pass     snapshots")
 	checkNodesExited(t, r.dir)
 }
 
@@ -60,6 +65,50 @@ func checkNodesExited(t *testing.T, dir string) {
 			t.Errorf("%s: process %d is still running", path, pid)
 		}
 	}
+}
+
+// withFlags returns a binary that runs leasenode with additional flags.
+func withFlags(t *testing.T, flags string) string {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "leasenode")
+	// A shell writes the file. One that this process had open for writing could be inherited by a concurrent fork,
+	// and would be busy.
+	script := fmt.Sprintf("#!/bin/sh\nexec %s \"$@\" %s", quoted(binaries.Leasenode(t)), flags)
+	require.NoError(t, exec.Command("sh", "-c", `echo "$1" >"$0" && chmod +x "$0"`, path, script).Run())
+	return path
+}
+
+func TestOldBinaryExchangesSnapshots(t *testing.T) {
+	skipIfShort(t)
+	t.Parallel()
+	r := chaosWith(t, t.Context(), "--old-binary", binaries.Leasenode(t), "--faults", "none", "--time", "1s", "--clients", "0")
+	r.expect(t, exitPass, "  pass     snapshots")
+
+	run, _, err := readRun(r.dir)
+	require.NoError(t, err)
+	var leader string
+	var transfers []string
+	versions := map[string]string{}
+	for _, e := range run.Events {
+		switch e.What {
+		case "started":
+			versions[e.Node] = e.Detail
+		case history.BecameLeader:
+			leader = e.Node
+		case history.SnapshotInstalled:
+			transfers = append(transfers, versions[leader]+" to "+versions[e.Node])
+		}
+	}
+	require.Subset(t, transfers, []string{"old binary to new binary", "new binary to old binary"})
+}
+
+func TestOldBinaryWithoutSnapshotsDoesNotPass(t *testing.T) {
+	skipIfShort(t)
+	t.Parallel()
+	r := chaosWith(t, t.Context(), "--old-binary", withFlags(t, "--snapshot-mib 1000"), "--faults", "none", "--time", "1s",
+		"--clients", "0", "--holders", "0", "--recovery", "2s")
+	require.NotEqual(t, exitPass, r.code)
+	require.Regexp(t, `unknown  snapshots .* could not transfer a snapshot from n1 to n2 \(old binary to new\): `, r.stdout)
 }
 
 func TestClockAndDiskFaultsUseChaosnode(t *testing.T) {

@@ -20,15 +20,17 @@ import (
 
 // Keys of [history.Info.Options].
 const (
-	optionNode     = "node"
-	optionClients  = "clients"
-	optionHolders  = "holders"
-	optionRerun    = "rerun"
-	optionBroken   = "broken"
-	optionWorkload = "workload"
-	optionService  = "service"
-	optionRecovery = "recovery"
-	optionOmitted  = "omitted faults"
+	optionNode      = "node"
+	optionClients   = "clients"
+	optionHolders   = "holders"
+	optionRerun     = "rerun"
+	optionBroken    = "broken"
+	optionWorkload  = "workload"
+	optionService   = "service"
+	optionRecovery  = "recovery"
+	optionOmitted   = "omitted faults"
+	optionLoad      = "requires load"
+	optionSnapshots = "requires snapshots"
 )
 
 // maxDrift is how much faster a node's clock may run under the fault clock-fast: 10%.
@@ -45,6 +47,8 @@ func optionsFor(run history.Run) check.Options {
 	o := check.Options{
 		RequireEvidence: true,
 		Application:     run.Info.Options[optionWorkload] != "",
+		Load:            run.Info.Options[optionLoad] == "true",
+		Snapshots:       run.Info.Options[optionSnapshots] == "true",
 		Skip:            map[string]string{},
 	}
 	o.Service = run.Info.Options[optionService] != ""
@@ -159,16 +163,15 @@ func printSummary(w io.Writer, s summary) {
 		fmt.Fprintf(w, "note: %s\n", warning)
 	}
 	counts := countOps(s.run.Ops)
-	fmt.Fprintf(w, "operations: %d (%s completed)\n", counts.ops, counts.share())
+	fmt.Fprintf(w, "operations: %d (%s completed); %d renewals and %d releases succeeded\n",
+		counts.ops, counts.share(), s.run.Succeeded(history.Renew), s.run.Succeeded(history.Release))
 	longest, timedOut := slowest(s.run.Recoveries)
 	fmt.Fprintf(w, "recovery: %d node recoveries, slowest %v",
 		len(s.run.Recoveries)-timedOut, longest.Round(time.Millisecond))
 	if timedOut > 0 {
 		fmt.Fprintf(w, "; %d timed out after %v", timedOut, s.recovery)
 	}
-	if s.run.Info.Options[optionNode] == chaosNode {
-		fmt.Fprintf(w, "\nsnapshots: %s", countSnapshots(s.run.Events))
-	}
+	fmt.Fprintf(w, "\nsnapshots: %s", countSnapshots(s.run.Events))
 
 	if omitted := s.run.Info.Options[optionOmitted]; omitted != "" {
 		fmt.Fprintf(w, "\nomitted faults: %s", omitted)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/jepsen-like/internal/check"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
@@ -70,27 +71,36 @@ func (t *chaosRun) runClusterFaults(ctx context.Context, sys system) error {
 	until := t.now() + t.schedule.Time
 	err := nemesis.Run(ctx, t.schedule, target{sys, t.processes}, nemesis.Hooks{
 		Now: t.now,
-		Healed: func(ctx context.Context, healed time.Duration) {
-			t.measureRecovery(ctx, healed)
+		Healed: func(uncanceled context.Context, healed time.Duration) {
+			t.measureRecovery(uncanceled, healed)
 			t.processes.restartExited()
+			if t.testsSnapshots() {
+				// n1 has the longest interval between snapshots. If it is stuck, transferSnapshots reports that.
+				_ = t.padLog(ctx, sys, sys.Names()[0])
+			}
 		},
 		Fault: func(f history.Fault) {
 			t.recorder.AddFault(f)
 			t.printProgress(until, f.Kind+" "+strings.Join(f.Targets, ","))
 		},
 	})
-	if err == nil {
-		poll(ctx, t.recovery, t.hasEvidence)
+	if err != nil {
+		return err
 	}
-	return err
+	if t.testsSnapshots() {
+		t.transferSnapshots(ctx, sys)
+	}
+	poll(ctx, t.recovery, t.hasEvidence)
+	return nil
 }
 
 func (t *chaosRun) printProgress(until time.Duration, fault string) {
 	fmt.Fprintf(t.out, "%v left · %s\n", max(0, until-t.now()).Round(time.Second), fault)
 }
 
-// hasEvidence reports whether the run has a stale read, and writes by two owners of a key, as far as its flags
-// allow them. Without those, some checks are inconclusive, so a short run on a slow machine waits for them.
+// hasEvidence reports whether the run has a stale read, enough renewals and releases, and writes by two owners of a
+// key, as far as its flags allow them. Without those, some checks are inconclusive, so a short run on a slow machine
+// waits for them.
 func (t *chaosRun) hasEvidence() bool {
 	run := t.recorder.Run()
 	hasStaleRead := slices.ContainsFunc(run.Ops, func(op history.Op) bool {
@@ -99,9 +109,16 @@ func (t *chaosRun) hasEvidence() bool {
 	if t.clients > 0 && !hasStaleRead {
 		return false
 	}
+	if t.testsLoad() && !check.HasLoad(run) {
+		return false
+	}
 	builtInHoldersContend := t.holders >= 2 && !t.hasWorkload()
 	return !builtInHoldersContend || writerChanged(run.Writes)
 }
+
+// testsLoad reports whether the clients must renew and release enough. In a test of a user's program, they are only
+// background load.
+func (c *runConfig) testsLoad() bool { return c.clients > 0 && !c.hasApplication() }
 
 // writerChanged reports whether the resource has accepted writes to one key from two holders.
 func writerChanged(writes []history.Write) bool {

@@ -85,6 +85,9 @@ The same seed produces the same schedule of faults and operations.
 
 --faults takes a comma-separated list of these groups and faults:
 ` + faultHelp() + `
+A run with faults ends by killing a follower, and keeping it down until it must install a
+snapshot. With your own program, only a run with --old-binary does.
+
 Faults marked * require chaosnode, a built-in node with an injectable clock and disk.
 The harness uses chaosnode if you name such a fault, or the group clock, disk or slow, or
 pass --node chaosnode. Otherwise it runs leasenode, and omits these faults from "all" and

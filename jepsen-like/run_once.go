@@ -98,6 +98,8 @@ func (t *chaosRun) info(began time.Time) history.Info {
 	}
 	info.Options[optionClients] = fmt.Sprint(t.clients)
 	info.Options[optionHolders] = fmt.Sprint(t.holders)
+	info.Options[optionLoad] = fmt.Sprint(t.testsLoad())
+	info.Options[optionSnapshots] = fmt.Sprint(t.testsSnapshots())
 	if t.broken != "" {
 		info.Options[optionBroken] = t.broken
 	}

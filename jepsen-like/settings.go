@@ -97,7 +97,7 @@ func (s *settings) define(flags *pflag.FlagSet) {
 		"path to the leasenode-chaos binary that runs chaosnodes (default: this program)")
 	flags.StringVar(&s.oldBinary, "old-binary", "",
 		"path to an older node binary, to test upgrades: all nodes bootstrap with it, "+
-			"and all but n1 switch versions at each restart")
+			"all but n1 switch versions at each restart, and each version must install a snapshot of the other")
 	flags.StringVar(&s.broken, "broken", "",
 		"inject a bug into the nodes, to test the checkers: "+strings.Join(brokenNames(), ", "))
 
@@ -209,6 +209,8 @@ func (c *runConfig) validate(flags *pflag.FlagSet) error {
 		return usagef("--broken is %q: it must be one of %s", c.broken, strings.Join(brokenNames(), ", "))
 	case c.broken != "" && c.node == realNode:
 		return usagef("--broken requires --node chaosnode")
+	case c.oldBinary != "" && c.nodes == 1:
+		return usagef("--old-binary requires at least three --nodes, because n1 keeps the old version")
 	case c.hasWorkload() && c.holders < 2:
 		return usagef("--workload-command requires at least two --holders, so that one can take over")
 	}

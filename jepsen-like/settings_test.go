@@ -46,6 +46,7 @@ func TestUsage(t *testing.T) {
 		"--check EMPTY":                            "is not a run directory",
 		"run":                                      `unknown command "run"`,
 		"--colour red":                             "unknown flag: --colour",
+		"--old-binary old --nodes 1":               "--old-binary requires at least three --nodes",
 		"--old-binary /no/such/binary --time 1s":   "--old-binary: stat",
 		"--leasenode /no/such/binary --time 1s":    "--leasenode: stat",
 		"--chaosnode /no/such --broken fast-clock": "--chaosnode: stat",

@@ -36,6 +36,10 @@ var _ faults.Target = target{}
 
 // startCluster starts the cluster.
 func (t *chaosRun) startCluster(ctx context.Context) (system, error) {
+	var flags []string
+	if t.node == realNode {
+		flags = smallLog
+	}
 	c, err := cluster.Open(ctx, cluster.Config{
 		Dir:       filepath.Join(t.dir, "nodes"),
 		Nodes:     t.runConfig.nodes,
@@ -44,6 +48,7 @@ func (t *chaosRun) startCluster(ctx context.Context) (system, error) {
 		OldBinary: t.oldBinary,
 		Broken:    t.broken,
 		PowerCuts: t.powerCuts,
+		Flags:     flags,
 		OnEvent:   t.recorder.AddEvent,
 		Now:       t.now,
 	})

@@ -28,6 +28,9 @@ type Options struct {
 	// Service is set if the run tests a user's HTTP service, which reports nothing. Its responses are checked
 	// instead.
 	Service bool
+	// Load adds a check that the clients have renewed and released enough, and Snapshots one that followers have
+	// installed snapshots. They can only be inconclusive: the other checks find what went wrong.
+	Load, Snapshots bool
 	// RequireEvidence makes a check that examined nothing [Unknown] instead of [Skipped]. An example is the
 	// exclusion check of a run in which no key changed its owner. Leave it unset only if other runs can supply that
 	// evidence.
@@ -205,7 +208,7 @@ func Run(run history.Run, o Options) Verdict {
 		v.Checks = append(v.Checks, result.Check, containment(run))
 	}
 
-	for _, c := range checkers(&v) {
+	for _, c := range append(checkers(&v), coverageCheckers(o)...) {
 		needsHolderReports := slices.Contains([]string{"exclusion", "local-views", "fencing", "takeover"}, c.name)
 		if needsHolderReports && o.Service {
 			continue
