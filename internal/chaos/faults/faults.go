@@ -126,9 +126,11 @@ type Event struct {
 	Detail string `json:"detail,omitempty"`
 }
 
-// Values of [Event.What]. A node reports Killed just before it kills itself.
+// Killed is the [Event.What] that a node reports just before it kills itself.
+const Killed = "killed"
+
+// The Detail of such an event has one of these.
 const (
 	SnapshotTaken    = "snapshot taken"
 	SnapshotReceived = "snapshot received" // from the leader
-	Killed           = "killed"
 )

@@ -28,7 +28,7 @@ var errReadOnly = &fs.PathError{Op: "write", Path: "injected", Err: syscall.EROF
 // Disk injects faults into writes of a node's log, vote and snapshots. It is safe for concurrent
 // use. Create one with [New].
 type Disk struct {
-	// OnEvent, if not nil, receives snapshot and kill events from any goroutine. Set it before
+	// OnEvent, if not nil, receives the event of a kill, from any goroutine. Set it before
 	// Open.
 	OnEvent func(faults.Event)
 	// Die, if not nil, replaces the SIGKILL that the process sends itself. Set it before Open.

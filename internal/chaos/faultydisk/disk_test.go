@@ -69,14 +69,15 @@ func TestDeadlyDiskKillsDuringSnapshot(t *testing.T) {
 	// A snapshot that ends at an entry of the log counts as taken locally, and any other as received.
 	require.NoError(t, writeSnapshot(stores, raft.Log{Index: 4, Term: 1}))
 	require.Empty(t, died)
-	require.Len(t, events, 1)
-	require.EqualValues(t, faults.SnapshotTaken, events[0].What)
+	require.NoError(t, d.Set(faults.DiskDeadly))
+	require.NoError(t, writeSnapshot(stores, raft.Log{Index: 5, Term: 1}))
+	require.Contains(t, events[0].Detail, faults.SnapshotTaken)
 	require.NoError(t, writeSnapshot(stores, raft.Log{Index: 5, Term: 2})) // in the log, entry 5 has term 1
-	require.EqualValues(t, faults.SnapshotReceived, events[1].What)
+	require.Contains(t, events[1].Detail, faults.SnapshotReceived)
+	clear(died)
 
 	// Write enough snapshots to hit each of the random points.
 	const snapshots, firstIndex = 60, 10
-	require.NoError(t, d.Set(faults.DiskDeadly))
 	for i := range uint64(snapshots) {
 		require.NoError(t, writeSnapshot(stores, raft.Log{Index: firstIndex + i, Term: 2}))
 	}

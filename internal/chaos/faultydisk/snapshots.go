@@ -66,7 +66,7 @@ func (s snapshots) logHas(index, term uint64) bool {
 type sink struct {
 	raft.SnapshotSink
 	disk    *Disk
-	what    string     // the event to report when the snapshot is complete
+	what    string     // whether the snapshot is taken or received
 	crashAt crashPoint // where the node is killed, if the disk is deadly then
 	closed  bool
 }
@@ -87,18 +87,17 @@ func (s *sink) Write(b []byte) (int, error) {
 	return n + rest, err
 }
 
-// Close finalizes the snapshot, and reports it.
+// Close finalizes the snapshot.
 func (s *sink) Close() error {
 	s.maybeDie(written)
 	err := s.SnapshotSink.Close()
 	if err != nil {
 		return err
 	}
-	if s.closed { // an earlier call has reported the snapshot
+	if s.closed { // an earlier call has passed the crash point
 		return nil
 	}
 	s.closed = true
-	s.disk.report(faults.Event{What: s.what})
 	s.maybeDie(finished)
 	return nil
 }
@@ -123,7 +122,9 @@ func (d *Disk) dieIfDeadly(event faults.Event) {
 	if d.state != faults.DiskDeadly {
 		return
 	}
-	d.report(event)
+	if d.OnEvent != nil {
+		d.OnEvent(event)
+	}
 	if d.Die != nil {
 		d.Die()
 		return
@@ -136,10 +137,4 @@ func (d *Disk) dieIfDeadly(event faults.Event) {
 		select {} // wait for the signal
 	}
 	panic("cannot kill own process")
-}
-
-func (d *Disk) report(e faults.Event) {
-	if d.OnEvent != nil {
-		d.OnEvent(e)
-	}
 }
