@@ -17,7 +17,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -125,7 +124,8 @@ func TestLoneReplicaServesWhatItCan(t *testing.T) {
 }
 
 func (s *notesService) startWithDisk(bytes int64) *notesReplica {
-	dir := memdir.New(s.T)
+	dir, err := os.MkdirTemp(s.tempDir, "disk")
+	require.NoError(s, err)
 	require.NoError(s, os.Setenv("TMPDIR", dir)) // simulateNotes restores it
 	r := s.start()
 	r.disk.limit.Store(&diskLimit{dir: dir, bytes: bytes})

@@ -128,6 +128,7 @@ func (a *notesApp) execute(r *http.Request) string {
 // notesService is a service with databases, and the history of its clients.
 type notesService struct {
 	*service
+	tempDir   string // outlasts the replicas, unlike a directory of s.T
 	objects   *memoryStore
 	clocks    *pausedClock // of the cluster and all replicas
 	writtenAt sync.Map     // the epoch of each note
@@ -148,10 +149,12 @@ type notesReplica struct {
 
 // simulateNotes runs test with a service that has no replicas yet, and then checks the history.
 func simulateNotes(t *testing.T, test func(*notesService)) {
-	t.Setenv("TMPDIR", memdir.New(t))
+	tempDir := memdir.New(t)
+	t.Setenv("TMPDIR", tempDir)
 	simulate(t, func(base *service) {
 		s := &notesService{
 			service: base,
+			tempDir: tempDir,
 			objects: &memoryStore{objects: map[string]storedObject{}},
 			clocks:  &pausedClock{Clock: base.clock},
 			history: map[string][]noteResult{},
