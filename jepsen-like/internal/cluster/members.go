@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/leasenode/leasenode/internal/base/atomicfile"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 )
@@ -63,7 +64,7 @@ func (m *member) wipeIfRemoved() error {
 	return m.wipe()
 }
 
-// wipe empties a stopped node's directory.
+// wipe empties a stopped node's directory, so that no power cut brings the files back.
 func (m *member) wipe() error {
 	files, err := os.ReadDir(m.dir)
 	if err != nil {
@@ -72,5 +73,5 @@ func (m *member) wipe() error {
 	for _, file := range files {
 		err = errors.Join(err, os.RemoveAll(filepath.Join(m.dir, file.Name())))
 	}
-	return err
+	return errors.Join(err, atomicfile.SyncDir(m.dir))
 }

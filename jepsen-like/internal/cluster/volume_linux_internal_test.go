@@ -46,3 +46,17 @@ func TestVolumeLosesOnlyUnsyncedData(t *testing.T) {
 		return !strings.Contains(string(image), dir)
 	})
 }
+
+func TestWipeOutlastsAPowerCut(t *testing.T) {
+	if err := CheckPowerCuts(); err != nil {
+		t.Skip(err)
+	}
+	m := &member{dir: filepath.Join(t.TempDir(), "n1")}
+	v, err := openVolume(m.dir)
+	require.NoError(t, err)
+	defer v.close()
+	require.NoError(t, atomicfile.Write(filepath.Join(m.dir, "identity.json"), nil, 0o600))
+	require.NoError(t, m.wipe())
+	require.NoError(t, v.loseUnsynced())
+	require.NoFileExists(t, filepath.Join(m.dir, "identity.json"))
+}
