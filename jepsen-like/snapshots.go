@@ -64,6 +64,9 @@ func (t *chaosRun) transferSnapshots(ctx context.Context, sys system) {
 		for attempt := 0; attempt < transferAttempts && errors.Is(err, errLeaderChanged); attempt++ {
 			err = t.transferSnapshot(ctx, sys, transfer)
 		}
+		if ctx.Err() != nil && t.oldBinary == "" { // any installation so far is evidence enough
+			return
+		}
 		if err != nil {
 			if ctx.Err() != nil {
 				err = errors.New("the run was interrupted")
