@@ -56,7 +56,7 @@ func VerifySnapshot(source io.Reader) error {
 
 // SnapshotPosition returns the index and term of the last entry in a snapshot, which can be later
 // than those under which raft has stored it (see [FSM.Snapshot]). It reads only the beginning.
-// Errors: as for [VerifySnapshot].
+// Errors: those of source, [*CorruptSnapshotError], [*UnknownSnapshotError].
 func SnapshotPosition(source io.Reader) (index, term uint64, err error) {
 	r := newFrameReader(source)
 	if err := r.header(snapshotMagic, EntryVersion); err != nil {
