@@ -93,6 +93,9 @@ func TestLogRejectsGaps(t *testing.T) {
 		"index 0":                 func(s *storage.Stores) error { return s.Logs.StoreLog(entry(0, 1)) },
 		"delete middle":           func(s *storage.Stores) error { return s.Logs.DeleteRange(4, 6) },
 		"delete without snapshot": func(s *storage.Stores) error { return s.Logs.DeleteRange(1, 9) },
+		"delete beyond snapshot": func(s *storage.Stores) error {
+			return errors.Join(snapshotAt(8)(s), s.Logs.DeleteRange(1, 9))
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var failed failures
