@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/require"
 )
 
@@ -53,6 +54,18 @@ func copyOfDir(t *testing.T, p *Port) string {
 // acceptProbeFrom has p check a new handshake of sender, and learn from it.
 func (p *Port) acceptProbeFrom(sender *Port) error {
 	return p.acceptHandshake(sender.newHandshake(PurposeProbe))
+}
+
+// dialByPipe lets p dial ports, by address. The address of a node is its name.
+func (p *Port) dialByPipe(ports map[string]*Port) {
+	p.cfg.AddrOf = func(name string) (string, bool) { return name, true }
+	p.cfg.Dial = func(_ context.Context, addr string) (net.Conn, error) {
+		local, remote := net.Pipe()
+		// remote stays open: unlike TCP, a pipe rejects SetDeadline once its other end is closed.
+		p.wg.Go(func() { _, _ = ports[addr].respond(remote) })
+		return local, nil
+	}
+	p.cfg.Timeout = time.Minute
 }
 
 // claimLaterStart returns a value for Handshake.LastStarts by which the sender claims to have seen the given start of
@@ -267,14 +280,7 @@ func TestDiscoveryIgnoresDuplicateOfRunningMember(t *testing.T) {
 	n1, n2 := offlinePair(t)
 	copied := copyOfDir(t, n2)
 	ports := map[string]*Port{"n2": n2, "copy": offlinePort(t, copied, "n2")}
-	n1.cfg.AddrOf = func(name string) (string, bool) { return name, true }
-	n1.cfg.Dial = func(_ context.Context, addr string) (net.Conn, error) {
-		local, remote := net.Pipe()
-		// remote stays open: unlike TCP, a pipe rejects SetDeadline once its other end is closed.
-		n1.wg.Go(func() { _, _ = ports[addr].respond(remote) })
-		return local, nil
-	}
-	n1.cfg.Timeout = time.Minute
+	n1.dialByPipe(ports)
 	n1.discover(t.Context(), "copy")
 	require.NoError(t, n1.acceptProbeFrom(n2))
 }
@@ -385,4 +391,66 @@ func TestAddressOfLatestStartSpreadsThroughPeers(t *testing.T) {
 	require.NoError(t, n1.acceptProbeFrom(n2))
 	require.Equal(t, []string{"new:1"}, n1.otherAddrs(id))
 	require.Empty(t, n1.AdvertisedAddr(id), "a leader would record the old address again")
+}
+
+// n3 replaces n2 with an empty node of the same name and address. Raft on n1 still dials the old ID, and must not count
+// the votes of the new node for it. n1 learns of the replacement from its first dial, and knows it at the others.
+func TestDialReachesOnlyTheMemberThatWasDialed(t *testing.T) {
+	n1, n2 := offlinePair(t)
+	n3 := sponsor(t, n2, "n3")
+	require.NoError(t, n1.acceptProbeFrom(n3))
+	m := n3.membership()
+	m.Index++
+	m.Members = tableOf(n1, n3)
+	require.NoError(t, n3.SetMembership(m))
+	replacement := sponsor(t, n3, "n2")
+	n1.dialByPipe(map[string]*Port{"n2": replacement, "n3": replacement})
+
+	local, remote := net.Pipe() // a connection that the old member has opened
+	n1.wg.Go(func() { n1.listeners[PurposeRaft].deliver("n2", local) })
+	_, err := n1.Listener(PurposeRaft).Accept()
+	require.NoError(t, err)
+
+	for _, purpose := range []Purpose{PurposeRaft, PurposeProbe, PurposeRaft} {
+		for _, id := range []string{"n2", "n2@earlier", n3.cfg.Identity.ServerID()} {
+			_, _, err := n1.dial(t.Context(), id, purpose)
+			require.ErrorAs(t, err, new(*RejectedError), "dial %s for %s", id, purpose)
+		}
+		_, _, err := n1.dial(t.Context(), replacement.cfg.Identity.ServerID(), purpose)
+		require.NoError(t, err)
+	}
+	require.Error(t, remote.SetDeadline(time.Time{}), "the old member is still connected")
+}
+
+// Each case spoils one thing in a call that n1 would otherwise accept.
+func TestHandshakeOfCallerIsRejected(t *testing.T) {
+	for name, spoil := range map[string]func(n1 *Port, h *Handshake){
+		"a test clock":      func(_ *Port, h *Handshake) { h.TestClock = true },
+		"no cluster":        func(_ *Port, h *Handshake) { h.Cluster = "" },
+		"the node's own ID": func(n1 *Port, h *Handshake) { *h = n1.newHandshake(PurposeRaft) },
+		"a start that cannot be stored": func(n1 *Port, _ *Handshake) {
+			n1.cfg.Identity.write = func(string, []byte, os.FileMode) error { return os.ErrPermission }
+		},
+	} {
+		n1, n2 := offlinePair(t)
+		h := n2.newHandshake(PurposeRaft)
+		spoil(n1, &h)
+		require.Error(t, n1.acceptCaller(h), name)
+	}
+}
+
+func TestMembershipIsReplacedOnlyByNewerOneOfItsCluster(t *testing.T) {
+	n1, n2 := offlinePair(t)
+	older := n1.membership()
+	want := older.Next(5, raft.Configuration{Servers: []raft.Server{{ID: "n1"}, {ID: "n2", Suffrage: raft.Nonvoter}}})
+	require.False(t, want.Members[0].Learner)
+	require.True(t, want.Members[1].Learner)
+	require.NoError(t, n1.SetMembership(want))
+
+	foreign := InitialMembership(tableOf(n2))
+	foreign.Index = 9
+	require.NoError(t, n1.adopt(&foreign))
+	require.NoError(t, n1.SetMembership(older))
+	require.Equal(t, want, n1.membership())
+	require.Equal(t, want, n1.cfg.Identity.Current())
 }
