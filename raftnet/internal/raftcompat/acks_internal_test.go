@@ -130,3 +130,26 @@ func TestVoteRequestsAreRetriedOverStaleConnections(t *testing.T) {
 		t.Errorf("RequestVote() = %v, want %v without a retry", err, rejected)
 	}
 }
+
+// Membership changes rely on Matched to know who has stored an entry.
+func TestAcksMatchOnlyEntriesAcceptedInTerm(t *testing.T) {
+	held := &heldTransport{arrived: make(chan struct{}, 1), release: make(chan raft.AppendEntriesResponse, 1)}
+	tracker := newAckTracker(held)
+	for i, step := range []struct {
+		term, previous uint64 // of a request with one entry
+		success        bool
+		want           uint64
+	}{
+		{term: 7, previous: 4, success: true, want: 5},
+		{term: 7, previous: 8, want: 5},
+		{term: 8, previous: 8, want: 0}, // the leader of another term may have replaced the entries
+		{term: 8, previous: 2, success: true, want: 3},
+	} {
+		held.release <- raft.AppendEntriesResponse{Term: step.term, Success: step.success}
+		request := &raft.AppendEntriesRequest{Term: step.term, PrevLogEntry: step.previous, Entries: []*raft.Log{{}}}
+		assert.NoError(t, tracker.AppendEntries("b", "b", request, &raft.AppendEntriesResponse{}))
+		<-held.arrived
+		assert.Equal(t, step.want, tracker.Matched("b", step.term), "step %d", i)
+		assert.Zero(t, tracker.Matched("b", step.term+1), "step %d, in the next term", i)
+	}
+}

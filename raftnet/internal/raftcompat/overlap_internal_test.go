@@ -210,3 +210,54 @@ func TestOverlappedWriteIsAwaited(t *testing.T) {
 		})
 	}
 }
+
+// The entries 5 and 6 are pending, and their write has failed. Each case is a range before, across or behind the start
+// of that write.
+func TestOverlappedWriteLimitsRangesThatReachIt(t *testing.T) {
+	batch := func(first, last uint64) (entries []*raft.Log) {
+		for index := first; index <= last; index++ {
+			entries = append(entries, &raft.Log{Index: index})
+		}
+		return entries
+	}
+	w := &pendingWrite{entries: batch(5, 6), done: make(chan struct{}), err: syscall.EIO}
+	close(w.done)
+	stores := &overlappedStores{LogStore: newGatedStore()}
+	stores.pending.Store(w)
+	require.NoError(t, stores.LogStore.StoreLogs(batch(1, 4)))
+	_, unconnected := raft.NewInmemTransport("a")
+
+	for first := uint64(3); first <= 6; first++ {
+		for last := first; last <= 6; last++ {
+			var delivered atomic.Uint64
+			state := &durableFSM{BatchingFSM: configurationFSM{&nopFSM{}, nil, &delivered}, stores: stores}
+			state.ApplyBatch(batch(first, last))
+			require.Less(t, delivered.Load(), w.first(), "applied of %d to %d", first, last)
+			require.Equal(t, last >= w.first(), state.err != nil, "%d to %d were skipped", first, last)
+		}
+
+		request := &raft.AppendEntriesRequest{LeaderCommitIndex: first}
+		_ = commitLimiter{plainTransport{unconnected}, stores}.AppendEntries("b", "b", request, nil)
+		require.Equal(t, min(first, 4), request.LeaderCommitIndex)
+
+		var entry raft.Log
+		require.NoError(t, stores.GetLog(first, &entry))
+		require.Equal(t, first, entry.Index)
+	}
+}
+
+// A configuration counts wherever it is in a batch: its write is not overlapped, and it is noted when it is applied.
+func TestConfigurationIsFoundAnywhereInBatch(t *testing.T) {
+	for position := range 3 {
+		entries := []*raft.Log{{Index: 1}, {Index: 2}, {Index: 3}}
+		entries[position].Type = raft.LogConfiguration
+		entries[position].Data = raft.EncodeConfiguration(twoVoters())
+		require.False(t, onlyCommands(entries), "position %d", position)
+
+		committed := newCommittedConfiguration()
+		configurationFSM{&nopFSM{}, committed, new(atomic.Uint64)}.ApplyBatch(entries)
+		committed.set(0, raft.Configuration{}) // an older one is ignored
+		_, got := committed.Get()
+		require.Equal(t, twoVoters(), got, "position %d", position)
+	}
+}
