@@ -188,3 +188,16 @@ func TestReleaseToRequiresCurrentOwner(t *testing.T) {
 		last.cancel()
 	})
 }
+
+// A poll times out while the entry with its grant is being written. It must not report that another owner has the key.
+func TestPollTimeoutWaitsForGrantInFlight(t *testing.T) {
+	withHeldKey(t, 1, func(t *testing.T, _ *cluster, l *member) {
+		a := l.poll("a", time.Second, noPriorWait)
+		resume := l.log.hang()
+		released := l.doInBackground(release("holder", 1))
+		time.Sleep(2 * time.Second)
+		resume()
+		require.NoError(t, <-released)
+		a.granted(t, "a", 2)
+	})
+}

@@ -3,6 +3,7 @@ package raftnet_test
 import (
 	"context"
 	"math"
+	"sync"
 	"testing"
 	"time"
 
@@ -114,6 +115,10 @@ func TestPartialReplacementHasUnknownOutcome(t *testing.T) {
 				defer c.close()
 				leader := c.leader()
 				lost, survivor := c.others(leader)[0], c.others(leader)[1]
+				running := lease.MemberChange{Action: lease.MemberReplace, ID: string(survivor.id)}
+				directory.reach = func() error { return nil }
+				require.ErrorContains(t, leader.ChangeMember(t.Context(), running), "still running")
+
 				c.isolate(lost)
 				directory.reach = func() error {
 					if len(leader.Members()) == 3 { // the old member is not removed yet
@@ -168,5 +173,52 @@ func TestTransferSucceedsInUniformlySlowCluster(t *testing.T) {
 		defer slowDisks(0, c.members...)
 		c.write(8 * time.Second)
 		require.NoError(t, l.ChangeMember(t.Context(), lease.MemberChange{Action: lease.MemberTransfer, ID: string(followers[1].id)}))
+	})
+}
+
+// withLearners runs test on a cluster of five, in which followers[0] and followers[1] vote, and the others do not.
+func withLearners(t *testing.T, test func(t *testing.T, c *cluster, l *member, followers []*member)) {
+	withIdleCluster(t, 5, func(t *testing.T, c *cluster, l *member, followers []*member) {
+		for _, learner := range followers[2:] {
+			require.NoError(t, raftnet.Raft(l.Node).DemoteVoter(learner.id, 0, 0).Error())
+		}
+		test(t, c, l, followers)
+	})
+}
+
+// The leader reaches only the learners. Together they are three of five members, but no quorum. All operations start
+// before the leader notices that.
+func TestLearnersDoNotFormAQuorum(t *testing.T) {
+	withLearners(t, func(t *testing.T, c *cluster, l *member, followers []*member) {
+		c.isolate(followers[0])
+		c.isolate(followers[1])
+		var wg sync.WaitGroup
+		wg.Go(func() { assert.ErrorIs(t, l.ConfirmLeadership(t.Context()), lease.ErrUnavailable, "read") })
+		wg.Go(func() {
+			alreadyDone := lease.MemberChange{Action: lease.MemberPromote, ID: string(l.id)}
+			assert.ErrorIs(t, l.ChangeMember(t.Context(), alreadyDone), lease.ErrUnavailable, "member change")
+		})
+		wg.Go(func() {
+			_, err := l.ChangeSettings(t.Context(), map[string]uint64{"max-keys": 5000})
+			assert.ErrorIs(t, err, lease.ErrOutcomeUnknown, "the entry with the settings may still be committed")
+		})
+		wg.Wait()
+	})
+}
+
+func TestMemberChangeCountsOnlyVotersThatStoreEntries(t *testing.T) {
+	withLearners(t, func(t *testing.T, c *cluster, l *member, followers []*member) {
+		change := func(action lease.MemberAction, m *member) error {
+			return l.ChangeMember(t.Context(), lease.MemberChange{Action: action, ID: string(m.id)})
+		}
+		c.isolate(followers[0]) // so without followers[1], one of two voters would be left
+		require.ErrorContains(t, change(lease.MemberRemove, followers[1]), "would lose quorum")
+		require.ErrorContains(t, change(lease.MemberDemote, followers[1]), "would lose quorum")
+		require.ErrorContains(t, change(lease.MemberTransfer, followers[2]), "is a learner")
+
+		// The learner is up to date and responds to heartbeats, but cannot store another entry.
+		resume := followers[2].log.hang()
+		defer resume()
+		require.ErrorAs(t, change(lease.MemberPromote, followers[2]), new(*lease.MemberError))
 	})
 }
