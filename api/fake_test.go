@@ -257,7 +257,12 @@ func (f *fakeNode) History(q query.History) (query.HistoryView, error) {
 	return view, nil
 }
 
-func (f *fakeNode) Session(lease.SessionID) (lease.Session, bool) { return lease.Session{}, false }
+func (f *fakeNode) Session(id lease.SessionID) (lease.Session, bool) {
+	if id != forbiddenSession {
+		return lease.Session{}, false
+	}
+	return lease.Session{ID: id, Owner: "o", Identity: "worker"}, true
+}
 
 func (f *fakeNode) Sessions(lease.SessionsRequest) (lease.SessionsPage, error) {
 	return lease.SessionsPage{}, nil
@@ -275,7 +280,12 @@ func (f *fakeNode) Unacknowledged(id lease.SessionID, _ uint64) uint64 {
 	return 0
 }
 
-func (f *fakeNode) NextAttached(lease.SessionID, string) (string, bool, error) { return "", false, nil }
+// forbiddenSession belongs to the client of startWithPolicy, and has a key that this client may not hold.
+const forbiddenSession = 98
+
+func (f *fakeNode) NextAttached(id lease.SessionID, from string) (string, bool, error) {
+	return "jobs/1", id == forbiddenSession && from <= "jobs/1", nil
+}
 
 func (f *fakeNode) Clock() (now, latestEnd lease.Instant) {
 	f.mu.Lock()

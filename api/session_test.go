@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
@@ -142,4 +143,27 @@ func TestRenewSessionReservesOnlyLargePages(t *testing.T) {
 	// The renewal of an ordinary session does not have to wait.
 	ordinary := &leasepb.RenewSessionRequest{Session: 1, Owner: "o"}
 	require.NoError(t, errOf(client.RenewSession(testContext(t), ordinary)))
+}
+
+// A renewal would extend the lease of a forbidden key, unless the leader has found and detached that key first.
+func TestRenewSessionFailsUnlessForbiddenKeysAreDetached(t *testing.T) {
+	ctx, n := startWithPolicy(t)
+	n.locked(func() {
+		n.propose = func(_ context.Context, ms []protocol.Mutation) ([]protocol.Outcome, error) {
+			assert.Equal(t, protocol.OpDetach, ms[0].Op)
+			return nil, lease.ErrUnavailable
+		}
+	})
+	_, err := n.leases.RenewSession(ctx, &leasepb.RenewSessionRequest{Session: forbiddenSession, Owner: "o"})
+	wantCode(t, err, wire.Mutates, lease.CodeUnavailable)
+	require.Equal(t, []string{"jobs/1 of o"}, n.takeProposedLeases())
+
+	// Until its term is open, a new leader may not know the session or its keys.
+	n.locked(func() {
+		n.leads = false
+		n.leader = api.Leader{ID: "n1"}
+		n.confirm = func(context.Context) error { return lease.ErrUnavailable }
+	})
+	_, err = n.leases.RenewSession(ctx, &leasepb.RenewSessionRequest{Session: 1, Owner: "o"})
+	wantCode(t, err, wire.Mutates, lease.CodeUnavailable)
 }
