@@ -29,6 +29,7 @@ func Table() []Mutant {
 		holderCore(),
 		edges(),
 		overlappedWrites(),
+		guards(),
 	)
 }
 
