@@ -1,10 +1,15 @@
 package client
 
 import (
+	"context"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 
+	"github.com/leasenode/leasenode/api/leasepb"
+	"github.com/leasenode/leasenode/internal/rpc/callstream"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -67,4 +72,69 @@ func TestPinNeverReturnsToAReplacedCluster(t *testing.T) {
 			t.Errorf("pin after a rejection by %s = %+v, want cluster b", id, got)
 		}
 	}
+}
+
+func TestPinFollowsOnlyASuccessorOfItsCluster(t *testing.T) {
+	for _, rejection := range []*lease.WrongClusterError{
+		{Expected: "a", Actual: "b"},
+		{Expected: "x", Actual: "b", Successor: true},
+	} {
+		p := pin{state: pinState{id: "a", index: 9}}
+		require.Error(t, p.receive(p.current(), stamp{clusterID: "b"}, rejection))
+		require.Equal(t, pinState{id: "a", index: 9}, p.current())
+	}
+}
+
+// stampingConn responds to every call and every read of a stream with success, and with its stamp.
+type stampingConn struct {
+	grpc.ClientStream
+	stamp
+	expected []string // the cluster ID that each call has named
+}
+
+func (c *stampingConn) Invoke(_ context.Context, _ string, _, response any, options ...grpc.CallOption) error {
+	cluster := options[len(options)-1].(*callstream.ClusterOption)
+	c.expected = append(c.expected, cluster.Expected)
+	cluster.Actual = c.clusterID
+	response.(*leasepb.Result).Leader = &leasepb.Leader{AppliedIndex: new(c.index)}
+	return nil
+}
+
+func (c *stampingConn) NewStream(context.Context, *grpc.StreamDesc, string, ...grpc.CallOption) (grpc.ClientStream, error) {
+	return c, nil
+}
+
+func (c *stampingConn) RecvMsg(any) error { return nil }
+
+func (c *stampingConn) Header() (metadata.MD, error) {
+	return metadata.Pairs(wire.ClusterHeader, c.clusterID), nil
+}
+
+// The response that reveals a rollback may already be a grant with a repeated epoch.
+func TestPinnedConnAcceptsNothingFromARollbackOn(t *testing.T) {
+	c, err := Dial([]string{"127.0.0.1:1"})
+	require.NoError(t, err)
+	defer c.Close()
+	node := &stampingConn{stamp: stamp{clusterID: "a", index: 9}}
+	service := leasepb.NewLeaseServiceClient(c.conns.pinned(node))
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel() // so that the client does not wait for news of a restore
+	_, err = service.Acquire(ctx, nil)
+	require.NoError(t, err)
+	open, err := c.conns.pinned(node).NewStream(ctx, nil, leasepb.LeaseService_Watch_FullMethodName)
+	require.NoError(t, err)
+	require.NoError(t, open.RecvMsg(nil))
+	node.clusterID = "b"
+	require.Error(t, open.RecvMsg(nil), "a message of another cluster")
+
+	node.stamp = stamp{clusterID: "a", index: 8}
+	rolledBack := new(*lease.RolledBackError)
+	for range 2 {
+		_, err = service.Acquire(ctx, nil)
+		require.ErrorAs(t, err, rolledBack)
+	}
+	require.Equal(t, []string{"", "a"}, node.expected, "the calls that were sent")
+	require.ErrorAs(t, open.RecvMsg(nil), rolledBack)
+	_, err = c.conns.pinned(node).NewStream(ctx, nil, leasepb.LeaseService_Watch_FullMethodName)
+	require.ErrorAs(t, err, rolledBack)
 }
