@@ -457,3 +457,30 @@ func TestHardDeadlineFiresImmediatelyOnLoss(t *testing.T) {
 		wantCode(t, "run", err, lease.CodeFenced)
 	})
 }
+
+// The process is paused beyond its lease, and the work returns before any timer has fired.
+func TestRunReportsAFenceThatNoTimerHasNoticed(t *testing.T) {
+	withHarness(t, func(t *testing.T, w *harness) {
+		err := w.holder("a", w.replicaClock()).Run(t.Context(), testKey, func(context.Context, *holder.Lease) error {
+			w.advance(ttl)
+			return nil
+		})
+		wantCode(t, "run", err, lease.CodeFenced)
+	})
+}
+
+// Timers do not count a suspend, so one that is set for the hard deadline would fire late.
+func TestHardDeadlineFiresSoonAfterASuspend(t *testing.T) {
+	withHarness(t, func(t *testing.T, w *harness) {
+		h := w.holder("a", w.replicaClock(), ttlAndMargin(ttl, ttl/2), func(c *holder.Config) { c.Renewal = holder.Manual })
+		fired := make(chan time.Time, 1)
+		_ = h.Run(t.Context(), testKey, func(_ context.Context, l *holder.Lease) error {
+			w.advance(ttl / 2) // the fence wakes the watcher, so it comes before the suspend
+			wantCode(t, "check", l.Check(), lease.CodeFenced)
+			w.advance(ttl)
+			resumed := time.Now()
+			assert.LessOrEqual(t, (<-fired).Sub(resumed), time.Second)
+			return nil
+		}, holder.WithHardDeadline(func(*holder.Lease) { fired <- time.Now() }))
+	})
+}

@@ -524,6 +524,20 @@ func TestShutdownCancelsStart(t *testing.T) {
 	})
 }
 
+func TestFenceCancelsStart(t *testing.T) {
+	withService(t, func(s service) {
+		cause := make(chan error, 1)
+		a := s.start(config{Address: "a", Start: func(ctx context.Context, _ *holder.Lease, _ *int) error {
+			<-ctx.Done()
+			cause <- context.Cause(ctx)
+			return ctx.Err()
+		}})
+		a.wantCode("k", lease.CodeUnavailable)
+		a.store.Partition()
+		require.Equal(s, lease.CodeFenced, lease.CodeOf(<-cause))
+	})
+}
+
 func TestNewReportsEveryProblem(t *testing.T) {
 	_, err := ondemand.New(nil, config{
 		HookTimeout: -1, IdleTimeout: -1, DrainTimeout: -1, MaxKeys: -1, Service: strings.Repeat("s", 257),
