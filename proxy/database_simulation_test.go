@@ -44,9 +44,17 @@ const (
 	bodiless style = "bodiless" // the header
 	streamed style = "streamed" // a chunk, after the header has left
 	upgraded style = "upgraded" // a message of a WebSocket
+
+	opening style = "opening" // the header of a stream
+	trailed style = "trailed" // a trailer, after the header has left
+	delayed style = "delayed" // a short body, whose header was sent before the commit
+	refused style = "refused" // the body of a response with an error status
 )
 
 func styles() []style { return []style{plain, bodiless, streamed, upgraded} }
+
+// rareStyles are used only by the tests of the gate itself.
+func rareStyles() []style { return []style{opening, trailed, delayed, refused} }
 
 // notesApp is the application of one replica.
 type notesApp struct {
@@ -78,6 +86,22 @@ func (a *notesApp) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintln(w, a.execute(r))
 		w.(http.Flusher).Flush()
 		<-r.Context().Done()
+	case opening:
+		w.Header().Set("Notes", a.execute(r))
+		w.(http.Flusher).Flush()
+		<-r.Context().Done()
+	case trailed:
+		w.Header().Set("Trailer", "Notes")
+		w.(http.Flusher).Flush()
+		time.Sleep(headerLead)
+		w.Header().Set("Notes", a.execute(r))
+	case delayed:
+		w.Header().Set("Content-Length", "100")
+		w.(http.Flusher).Flush()
+		time.Sleep(headerLead)
+		fmt.Fprintf(w, "%-99s\n", a.execute(r))
+	case refused:
+		http.Error(w, a.execute(r), http.StatusConflict)
 	case upgraded:
 		conn, buffer, err := http.NewResponseController(w).Hijack()
 		if err != nil {
@@ -264,9 +288,12 @@ func (r *notesReplica) fetchLine(ctx context.Context, n noteRequest) (status int
 	defer response.Body.Close()
 	unbind := context.AfterFunc(ctx, func() { _ = response.Body.Close() }) // a WebSocket ignores ctx
 	defer unbind()
+	if notes := response.Header.Get("Notes"); notes != "" {
+		return response.StatusCode, notes
+	}
 	line, err = bufio.NewReader(response.Body).ReadString('\n')
 	if err != nil {
-		line = response.Header.Get("Notes")
+		line = response.Trailer.Get("Notes")
 	}
 	return response.StatusCode, line
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -43,8 +44,8 @@ func (s *notesService) inheritor() *notesReplica {
 
 // inEveryStyle gives test the owner of the note "a", and the replica to send requests to: the owner, or another one.
 func inEveryStyle(t *testing.T, test func(s *notesService, style style, owner, entry *notesReplica)) {
-	for _, style := range styles() {
-		for _, route := range []string{"direct", "forwarded"} {
+	for route, styles := range map[string][]style{"direct": append(styles(), rareStyles()...), "forwarded": styles()} {
+		for _, style := range styles {
 			t.Run(string(style)+"/"+route, func(t *testing.T) {
 				simulateNotes(t, func(s *notesService) {
 					owner := s.start()
@@ -74,6 +75,23 @@ func TestGateHoldsWritesAndReadsUntilTheUpload(t *testing.T) {
 		require.Equal(s, 1, uploads.release())
 		require.Equal(s, []string{"a", "b"}, (<-write).list)
 		require.Equal(s, []string{"a", "b"}, (<-read).list)
+	})
+}
+
+// The header of c's response waits for the upload of b. Its body is read meanwhile, and needs the next upload.
+func TestGateHoldsOutputThatWasReadAheadForItsOwnCommits(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		owner := s.inheritor()
+		first := owner.objects.hold("put data/" + acme)
+		b := owner.beginWrite(plain, "b")
+		c := owner.beginWrite(streamed, "c")
+		second := owner.objects.hold("put data/" + acme)
+		first.release()
+		require.True(s, (<-b).succeeded)
+		time.Sleep(time.Second)
+		require.Empty(s, c)
+		second.release()
+		require.True(s, (<-c).succeeded)
 	})
 }
 
@@ -339,6 +357,7 @@ func TestCrashKeepsACommitThatIsStoredPromptly(t *testing.T) {
 		uploads := owner.objects.hold("put data/" + acme)
 		owner.beginWrite(plain, "b")
 		owner.crash(errKilled)
+		synctest.Wait() // a request that arrives before the owner has noticed the crash gets 503
 		read := next.beginWrite(plain, "")
 		time.Sleep(500 * time.Millisecond)
 		uploads.release()

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"sync/atomic"
 	"testing"
@@ -49,20 +50,55 @@ func TestDisconnectReachesTheApplication(t *testing.T) {
 // The grace period gives the application time to finish a request whose connection was cut, before its key moves.
 //
 // Two keys become idle together at replica a. Two seconds later, b can start the key whose response was complete. For
-// the key whose WebSocket was closed, b must wait for the remaining 18 s of the grace period.
+// the key whose connection was closed, b must wait for the remaining 18 s of the grace period.
 func TestGracePeriodDelaysOnlyAKeyThatWasCut(t *testing.T) {
-	simulate(t, func(s *service) {
-		s.config.GracePeriod = 20 * time.Second
-		s.config.IdleTimeout = time.Second
-		a := s.start()
-		b := s.start()
-		a.get("/t/complete/")
-		conn, _ := a.openSocket("/t/cut/socket?19s")
-		require.NoError(s, conn.Close())
-		time.Sleep(2 * time.Second)
-		require.Less(s, timed(func() { require.Equal(s, "200 r2", b.get("/t/complete/")) }), time.Second)
-		require.InDelta(s, 18, timed(func() { require.Equal(s, "200 r2", b.get("/t/cut/")) }).Seconds(), 1)
-	})
+	leave := func(conn net.Conn) {
+		time.Sleep(time.Millisecond)
+		_ = conn.Close()
+	}
+	for name, cut := range map[string]func(a *replica){
+		"WebSocket": func(a *replica) {
+			conn, _ := a.openSocket("/t/cut/socket?19s")
+			leave(conn)
+		},
+		"WebSocket that the application closes": func(a *replica) {
+			a.handle("close", func(w http.ResponseWriter, _ *http.Request) {
+				conn, _, _ := http.NewResponseController(w).Hijack()
+				fmt.Fprint(conn, "HTTP/1.1 101 OK\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
+				leave(conn)
+				panic(http.ErrAbortHandler)
+			})
+			_, closed := a.openSocket("/t/cut/close")
+			<-closed
+		},
+		"before the header": func(a *replica) {
+			conn := a.send("GET /t/cut/compute?19s HTTP/1.1\nHost: a\n\n")
+			time.Sleep(100 * time.Millisecond)
+			leave(conn)
+		},
+		"broken body": func(a *replica) {
+			a.handle("break", func(w http.ResponseWriter, _ *http.Request) {
+				w.(http.Flusher).Flush()
+				time.Sleep(time.Millisecond)
+				panic(http.ErrAbortHandler)
+			})
+			a.get("/t/cut/break")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(s *service) {
+				s.config.GracePeriod = 20 * time.Second
+				s.config.IdleTimeout = time.Second
+				a := s.start()
+				b := s.start()
+				a.get("/t/complete/")
+				cut(a)
+				time.Sleep(2 * time.Second)
+				require.Less(s, timed(func() { require.Equal(s, "200 r2", b.get("/t/complete/")) }), time.Second)
+				require.InDelta(s, 18, timed(func() { require.Equal(s, "200 r2", b.get("/t/cut/")) }).Seconds(), 1)
+			})
+		})
+	}
 }
 
 // pausedClock jumps without firing timers, as a process sees it when it has just been resumed.

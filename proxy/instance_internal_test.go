@@ -3,9 +3,11 @@ package proxy
 import (
 	"context"
 	"io"
+	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"syscall"
 	"testing"
 	"time"
 
@@ -15,7 +17,10 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/internal/base/connlimit"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
+	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
 // The proxy has two clocks, and the cheaper one stops during a suspend. TestClockIsBootTime, in package holder, shows
@@ -95,4 +100,73 @@ func TestRunDoesNotAvoidThePortOfAServerThatMayHaveSurvived(t *testing.T) {
 	p.app.Store(p.newApplication(survivor.Addr().String()))
 	_, err = p.startApplication(Grant{})
 	require.ErrorContains(t, err, "must be free")
+}
+
+// applicationThatDials returns a run whose connections all have the result err.
+func applicationThatDials(err error) *application {
+	system := newSystem()
+	system.dial = func(context.Context, string, string) (net.Conn, error) {
+		conn, _ := net.Pipe()
+		return conn, err
+	}
+	c := &Config{HangTimeout: time.Minute, Log: slog.New(slog.DiscardHandler), system: system}
+	return (&proxy{Config: c}).newApplication("app:80")
+}
+
+// The keys are released after a confirmed exit, so that takes both proofs: no process, and a closed port.
+func TestExitIsConfirmedOnlyWithProof(t *testing.T) {
+	gone := &appServer{haveExited: func() bool { return true }}
+	for name, test := range map[string]struct {
+		server  *appServer
+		dialErr error
+		exited  bool
+	}{
+		"gone":                  {gone, syscall.ECONNREFUSED, true},
+		"never healthy":         {nil, syscall.ECONNREFUSED, true},
+		"still saving":          {&appServer{haveExited: func() bool { return false }}, syscall.ECONNREFUSED, false},
+		"outside the command":   {&appServer{}, syscall.ECONNREFUSED, false},
+		"port is open":          {gone, nil, false},
+		"port is open, unknown": {nil, nil, false},
+		"port is silent":        {gone, context.DeadlineExceeded, false},
+	} {
+		a := applicationThatDials(test.dialErr)
+		a.server.Store(test.server)
+		a.confirmExit()
+		require.Equal(t, test.exited, a.exited.Load(), name)
+	}
+}
+
+// Whatever listens after a server has ended does not have that server's keys.
+func TestServerThatHasEndedGetsNoConnection(t *testing.T) {
+	s := &appServer{app: applicationThatDials(nil)}
+	s.alive, s.end = context.WithCancelCause(t.Context())
+	s.end(errHung)
+	_, err := s.dial(t.Context(), "tcp", "app:80")
+	require.ErrorIs(t, err, errHung)
+}
+
+// An exchange depends on the key of its request, and on one that its response creates. Here one of them may no longer
+// respond, but its context has not ended, as before the timer of a fence fires.
+func TestExchangeChecksEachOfItsKeys(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		clock := lease.NewSystemClock()
+		config := ondemand.Config[tenant]{Service: "s", Address: "a", Holder: holder.Config{Clock: clock}}
+		replica, err := ondemand.New(leasetest.NewMemory(clock), config)
+		require.NoError(t, err)
+		defer func() { require.NoError(t, replica.Shutdown(t.Context())) }()
+		for ended := range 2 {
+			e := newExchange(nil, &request{in: new(http.Request)}, nil)
+			defer e.end(nil)
+			for _, key := range []string{"requested", "created"} {
+				route, err := replica.Resolve(t.Context(), key)
+				require.NoError(t, err)
+				e.holdLocked(route)
+			}
+			require.NoError(t, e.gate(barriers{}))
+			e.routes[ended].Done()
+			require.Error(t, e.gate(barriers{}))
+			require.NotPanics(t, func() { err = e.sendToApp(new(http.Request)) }, "there is no application to send to")
+			require.Error(t, err)
+		}
+	})
 }

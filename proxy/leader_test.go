@@ -364,6 +364,22 @@ func TestLeaderThatSurvivesSIGKILLLosesItsLeaseByExpiry(t *testing.T) {
 	})
 }
 
+func TestLeaderStartThatSurvivesSIGKILLLosesItsLeaseByExpiry(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.config.Keys, s.config.Keyless = []string{"main"}, nil
+		setStep(&s.program.start, func(*leaderRun) error {
+			setStep(&s.program.start, nil)
+			<-s.Context().Done()
+			return nil
+		})
+		s.start()
+		s.start()
+		<-s.currentRun().Lease.Context().Done() // after the start timeout
+		time.Sleep(s.config.TTL / 2)
+		require.Len(s, s.runs(), 1, "the lease must not be released")
+	})
+}
+
 func TestLeaderWhoseExitIsUnprovenKeepsItsPortOpenUntilItsLeaseExpires(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.hidesProcesses = true

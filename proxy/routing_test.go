@@ -165,6 +165,10 @@ func TestConnectionsAreReusedOnlyWhileTheServerKeepsThemOpen(t *testing.T) {
 		// This body looks like a request line. A server that left it unread would parse it as a request for another
 		// key.
 		require.False(s, reuses("GET\t/t/other/\n"), "the body could become the next request")
+		chunked := a.post("/t/k/post", "{}")
+		chunked.ContentLength = -1
+		require.Equal(s, "200 r1", s.do(chunked))
+		require.True(s, askedToClose.Load(), "so could a body that the proxy has not seen yet")
 
 		// The server begins to close its connections, also after the health checks with which the proxy tests it.
 		a.handle("/", closeSilently)
