@@ -268,6 +268,14 @@ class IdentityTest(unittest.TestCase):
         early()
         self.assertRaisesRegex(leasenode.LeaseError, "into a new cluster", self.send("A", 1))
 
+    def test_forked_child_detects_a_rollback_since_the_fork(self):
+        self.send("A", 2)()
+        parent = self.identity
+        self.identity = Identity("")
+        self.identity.inherit(parent)
+        self.assertRaises(ValueError, self.send("B", 2))
+        self.assertRaises(leasenode.LeaseError, self.send("A", 1))
+
     # follow gets the metadata of a WRONG_CLUSTER error, and reports whether the client moves to the
     # actual cluster. "successor" says whether that was restored from the expected one.
     def test_never_returns_to_a_replaced_cluster(self):
@@ -275,6 +283,9 @@ class IdentityTest(unittest.TestCase):
         late = self.send("A", 2)
         self.assertFalse(
             self.identity.follow({"expected": "A", "actual": "B", "successor": "false"})
+        )
+        self.assertFalse(
+            self.identity.follow({"expected": "X", "actual": "B", "successor": "true"})
         )
         self.assertTrue(self.identity.follow({"expected": "A", "actual": "B", "successor": "true"}))
         self.assertFalse(

@@ -21,6 +21,7 @@ from unittest import mock
 
 from leasenode import LeaseError, Record
 from leasenode._grant import LOST, RELEASED, Grant
+from leasenode._hard_deadline import HardDeadline
 from leasenode._identity import Identity, Pin
 from leasenode._records import SessionResult
 from leasenode._renewer import Renewer
@@ -213,7 +214,8 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         await self.serve(BATCH, after=0)
         await second.succeed("a", "b")
         self.assertEqual((await self.serve(BATCH, after=0)).keys_and_sessions(), [("b", 7)])
-        await self.serve(SESSION)
+        # A count of 3 would skip the next detachment.
+        self.assertEqual((await self.serve(SESSION)).body["acknowledged"], "2")
 
     async def test_older_response_does_not_undo_a_detachment(self):
         """The second renewal reports a. Then the first returns, and reports nothing."""
@@ -310,6 +312,19 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         await older.succeed()
         self.assertEqual(self.a.forgotten_at_epoch, 1)
 
+    async def test_renewal_counts_only_for_its_own_grant_and_at_most_for_the_ttl(self):
+        renewal = await self.expect(SESSION)
+        await renewal.succeed("a")
+        for other in {"key": "x"}, {"owner": "x"}, {"epoch": 2}, {"remaining": 10 * TTL}:
+            self.assertEqual(self.a.deadline, self.initial_deadline)
+            self.now += 1
+            renewal = asyncio.create_task(self.renewer.renew(self.a))
+            await settle()
+            await self.pending.pop().respond([dataclasses.replace(record("a"), **other)])
+            await asyncio.wait([renewal])
+            self.assertEqual(renewal.exception() is None, "remaining" in other)
+        self.assertEqual(self.a.deadline, self.now + WINDOW)
+
     async def test_plain_renewal_does_not_attach(self):
         """The cluster renews c, but its record names no session. The session must not extend c."""
         c = self.add("c")
@@ -377,6 +392,14 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         self.assertTrue(self.a.stop.done)
         self.assertFalse(self.b.fence())
         self.assertFalse(self.b.stop.done)
+
+    async def test_gap_is_reported_although_the_response_precedes_the_timer(self):
+        renewal = await self.expect(SESSION)
+        stop = self.a.stop
+        self.now = self.initial_deadline + 1
+        await renewal.succeed()
+        self.assertTrue(stop.done)
+        self.assertFalse(self.a.fence())
 
     async def test_rejection_applies_to_attached_leases(self):
         """A wait for the fenced lease a to resume ends when its session's renewal is rejected."""
@@ -481,6 +504,21 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         )
         await self.expect(after=0)
         self.assertEqual(self.a.stop.fence.fence_reason, LOST)
+
+    async def test_hard_deadline_is_immediate_after_a_rollback(self):
+        self.identity.pin.rollback = "rolled back"
+        with mock.patch("leasenode._hard_deadline.spawn") as spawn:
+            watch = asyncio.create_task(HardDeadline(self.a, TIMING, mock.Mock())._watch())
+            await settle()
+            watch.cancel()
+        spawn.assert_called_once()
+
+    async def test_hard_deadline_applies_until_a_release_has_completed(self):
+        self.a.end(RELEASED, "")
+        self.now += TTL
+        with mock.patch("leasenode._hard_deadline.spawn") as spawn:
+            await HardDeadline(self.a, TIMING, mock.Mock())._watch()
+        spawn.assert_called_once()
 
     async def test_restore_drops_the_session(self):
         self.identity.pin = Pin("B")  # the client has moved to a cluster restored from a backup

@@ -193,6 +193,19 @@ test('grant from a second cluster is discarded, and its outcome is unknown', asy
   ]);
 });
 
+test('client follows only a successor of its own cluster', async () => {
+  for (const rejection of [
+    { expected: 'A', actual: 'B', successor: false },
+    { expected: 'X', actual: 'B', successor: true },
+  ]) {
+    const mismatch = rejected({ expected: 'A', actual: 'C', successor: false }); // ends any retries
+    const client = scripted(granted('A', 9), rejected(rejection), mismatch);
+    await client.get('k');
+    await assert.rejects(client.get('k'), WrongClusterError);
+    assert.equal(client.clusterId, 'A');
+  }
+});
+
 // The second get follows A to its successor B. In the third, A claims to be the successor of B.
 test('client never returns to a replaced cluster', async () => {
   const client = scripted(

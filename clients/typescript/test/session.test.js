@@ -203,6 +203,16 @@ test('renewal that did not attach a lease leaves it standalone', async (t) => {
   assertCountsFrom(a, attach);
 });
 
+test('renewal counts only for its own grant', async (t) => {
+  const s = new Script(t);
+  for (const other of [{ epoch: 2n }, { owner: 'other' }]) {
+    s.on.renewBatch = (call) => call.succeed(other);
+    const [lease] = await s.acquire(Object.keys(other)[0]);
+    await s.sleep(windowMs);
+    assert.equal(lease.remainingMs, 0);
+  }
+});
+
 test('detached lease keeps only its earlier time, and the others are extended', async (t) => {
   const s = new Script(t);
   const [a, b] = await s.attach('a', 'b');
@@ -254,6 +264,8 @@ test('reordered results neither shorten a lease nor repeat a detachment', async 
     laterBatches.map(({ request }) => keysOf(request)),
     [['a'], ['c']],
   );
+  // A count of 3 would skip the next detachment.
+  assert.equal((await s.next('renewSession')).request.acknowledged, 2n);
 });
 
 // Three detachments arrive one per response. Until all are known, any lease could be among them.
