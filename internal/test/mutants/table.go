@@ -30,6 +30,7 @@ func Table() []Mutant {
 		edges(),
 		overlappedWrites(),
 		guards(),
+		owners(),
 	)
 }
 
