@@ -408,3 +408,16 @@ func TestAdviceOnDataLossKeepsTheDirectoryWithoutAQuorum(t *testing.T) {
 		require.ErrorContains(t, err, "otherwise keep the directory")
 	}
 }
+
+// A write of the last entry was lost, and left the entry of an earlier leader. That entry has an intact checksum and
+// the right predecessor, so only the metadata record shows that it is stale.
+func TestOpenRejectsStaleLastEntry(t *testing.T) {
+	s, backend := openObserved(t)
+	stale, err := backend.Read(10)
+	require.NoError(t, err)
+	require.NoError(t, errors.Join(s.Logs.DeleteRange(10, 10), s.Logs.StoreLog(entry(10, 2))))
+	lost := storage.LogChange{Put: []storage.Entry{{Index: 10, Value: stale}}, Metadata: backend.metadata}
+	require.NoError(t, backend.Write(lost))
+	_, err = storage.Open(config(t, crashCopy(t, backend.dir)))
+	require.ErrorContains(t, err, "last entry does not match")
+}

@@ -271,6 +271,18 @@ func TestFailStopAfterCorruptRead(t *testing.T) {
 	}
 }
 
+// A deletion copies the checksum of the entry at its edge into the metadata record, so it must verify that entry.
+func TestFailStopAfterCorruptReadInDeletion(t *testing.T) {
+	cfg := config(t, memdir.New(t))
+	cfg.OnFailure = func(error) {}
+	cfg.Wrap = func(inner storage.Backend) storage.Backend {
+		return &corruptingBackend{inner, func(_ uint64, v []byte) []byte { return append(slices.Clone(v), 0) }}
+	}
+	s := open(t, cfg)
+	require.NoError(t, s.Logs.StoreLogs(entries(1, 9, 1)))
+	require.ErrorAs(t, s.Logs.DeleteRange(6, 9), new(*storage.CorruptError))
+}
+
 // Every call that succeeds concurrently with the failure must be durable.
 func TestFailStopWithConcurrentCalls(t *testing.T) {
 	var failed failures

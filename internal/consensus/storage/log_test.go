@@ -90,6 +90,9 @@ func TestLogRejectsGaps(t *testing.T) {
 			}
 			return s.Logs.StoreLog(entry(10, 1))
 		},
+		"gap after snapshot": func(s *storage.Stores) error {
+			return errors.Join(snapshotAt(20)(s), s.Logs.StoreLog(entry(22, 1)))
+		},
 		"index 0":                 func(s *storage.Stores) error { return s.Logs.StoreLog(entry(0, 1)) },
 		"delete middle":           func(s *storage.Stores) error { return s.Logs.DeleteRange(4, 6) },
 		"delete without snapshot": func(s *storage.Stores) error { return s.Logs.DeleteRange(1, 9) },

@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/internal/test/logtest"
+	"github.com/leasenode/leasenode/internal/test/memdir"
 )
 
 // The stores retain the two newest intact snapshots.
@@ -180,6 +181,36 @@ func TestSnapshotRetentionIgnoresCorruptSnapshots(t *testing.T) {
 	if left, err := os.ReadDir(filepath.Join(dir, "snapshots")); err != nil || len(left) != 2 {
 		t.Errorf("snapshot directories = %v, %v; want 2", left, err)
 	}
+}
+
+// Raft compacts the log up to a snapshot, so one that cannot be restored must never count.
+func TestSnapshotThatFailsVerificationIsDiscarded(t *testing.T) {
+	cfg := config(t, memdir.New(t))
+	cfg.VerifySnapshot = func(io.Reader) error { return errInjected }
+	s := open(t, cfg)
+	require.ErrorIs(t, snapshotAt(4)(s), errInjected)
+	wantUsable(t, s)
+	require.NoError(t, s.Err())
+}
+
+func TestSnapshotSurvivesCancellationOfAnother(t *testing.T) {
+	s := open(t, config(t, memdir.New(t)))
+	kept, err := beginSnapshot(s, 20)
+	require.NoError(t, err)
+	canceled, err := beginSnapshot(s, 30)
+	require.NoError(t, err)
+	require.NoError(t, errors.Join(canceled.Cancel(), kept.Close()))
+	wantUsable(t, s, 20)
+}
+
+// The node crashes after it has finished a snapshot, but before it has stored the index. The next start must store it,
+// because raft continues the log after that snapshot.
+func TestOpenRecordsIndexOfNewestSnapshot(t *testing.T) {
+	s, backend := openObserved(t)
+	var crashed string
+	backend.beforeNext = func() { crashed = crashCopy(t, backend.dir) }
+	require.NoError(t, snapshotAt(20)(s))
+	require.NoError(t, open(t, config(t, crashed)).Logs.StoreLog(entry(21, 1)))
 }
 
 func TestSnapshotOlderThanLatestIsRejected(t *testing.T) {

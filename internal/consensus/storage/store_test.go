@@ -18,6 +18,7 @@ import (
 // observed is a backend that remembers the last metadata record.
 type observed struct {
 	storage.Backend
+	dir        string
 	metadata   []byte
 	beforeNext func() // if not nil, the next write calls it first
 }
@@ -33,8 +34,8 @@ func (o *observed) Write(c storage.LogChange) error {
 
 // openObserved returns stores with the entries 1 to 10, and a snapshot up to 4.
 func openObserved(t *testing.T) (*storage.Stores, *observed) {
-	backend := &observed{}
-	cfg := config(t, memdir.New(t))
+	backend := &observed{dir: memdir.New(t)}
+	cfg := config(t, backend.dir)
 	cfg.Wrap = func(inner storage.Backend) storage.Backend {
 		backend.Backend = inner
 		return backend
