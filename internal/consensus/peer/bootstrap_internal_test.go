@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
 )
@@ -49,6 +50,9 @@ func TestBootstrapDiscardsHandshakeAfterSettingsChange(t *testing.T) {
 	if decided(func(h *Handshake) { h.Bootstrap.Settings.MaxKeys = 5 }) {
 		t.Error("a cluster is bootstrapped with a node that has other settings")
 	}
+	if decided(func(h *Handshake) { h.Bootstrap.Handshaken = map[string]string{"n1": "i1", "n2": "i2", "n3": "old"} }) {
+		t.Error("a cluster is bootstrapped with a node that has met another incarnation")
+	}
 	if decided(func(h *Handshake) { h.Bootstrap.List = h.Bootstrap.List[:2] }) {
 		t.Error("a cluster is bootstrapped with a node that has another list")
 	}
@@ -71,5 +75,43 @@ func TestBootstrapRequiresApprovalOfSameIncarnations(t *testing.T) {
 		if members := b.outcome().members; members.Exists() != want {
 			t.Errorf("%s directory: membership = %+v, want exists = %t", incarnation, members, want)
 		}
+	}
+}
+
+// n1 has an empty directory, and hears from n2 that a cluster exists. It may take its place there only if the cluster
+// was created with this very directory. Otherwise it must end its bootstrap, so as not to create a second cluster.
+func TestBootstrapAdoptsOnlyClusterOfItsOwnDirectory(t *testing.T) {
+	n1 := Member{ID: "n1", Incarnation: "i1"}
+	old := Member{ID: "n1", Incarnation: "old"}
+	n2 := Member{ID: "n2", Incarnation: "i2"}
+	view := &BootstrapView{}
+	for name, c := range map[string]struct {
+		initial, current Table
+		view             *BootstrapView
+		adopts           bool
+	}{
+		"initial member":     {Table{n1, n2}, Table{n1, n2}, view, true},
+		"replacement":        {Table{old, n2}, Table{n1, n2}, view, false},
+		"removed":            {Table{old, n2}, Table{n2}, nil, false},
+		"never a member":     {Table{n2}, Table{n2}, view, false},
+		"n2 was added later": {Table{n1}, Table{n1, n2}, view, false},
+	} {
+		list := map[string]string{"n1": "a:1", "n2": "a:2"}
+		b := newBootstrapper(&Identity{ID: "n1", Incarnation: "i1"}, BootstrapConfig{List: list}, hclog.NewNullLogger())
+		m := InitialMembership(c.initial)
+		m.Members = c.current
+		h := Handshake{ID: "n2", Incarnation: "i2", Cluster: "other", Membership: &m, Bootstrap: c.view}
+		b.receive(h)
+		require.False(t, b.outcome().ended(), "%s: the membership is not that of the sender's cluster", name)
+
+		h.Cluster = m.ClusterID()
+		b.receive(h)
+		result := b.outcome()
+		require.True(t, result.ended(), name)
+		require.Equal(t, c.adopts, result.members.Exists(), name)
+
+		other := InitialMembership(Table{n1, n2, {ID: "n3"}})
+		b.receive(Handshake{ID: "n2", Incarnation: "i2", Cluster: other.ClusterID(), Membership: &other, Bootstrap: view})
+		require.Equal(t, result, b.outcome(), "%s: the result is final", name)
 	}
 }

@@ -120,6 +120,16 @@ func TestHandshakeRejectsForgery(t *testing.T) {
 			assert.NotContains(t, result, forged.Cluster, "%s, %s", name, forged.Purpose)
 		}
 	}
+
+	// The dialing side checks the name too.
+	genuine := ps.security["n2"]
+	ps.security["n2"] = issueCert(t, ca, "n8")
+	forger := ps.open("n2", n2.dir)
+	_, err := n1.dialRaft(t, "n2")
+	require.ErrorContains(t, err, `not for "n2"`)
+	forger.close()
+
+	ps.security["n2"] = genuine
 	conn, err := ps.open("n2", n2.dir).dialRaft(t, "n1")
 	if err != nil {
 		t.Fatalf("Dial() by the real member = %v, want nil", err)

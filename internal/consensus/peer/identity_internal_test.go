@@ -3,9 +3,14 @@ package peer
 import (
 	"errors"
 	"os"
+	"runtime"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
 // A directory in the place of the temporary file makes writes fail. A failed change must not count as stored, or
@@ -53,6 +58,43 @@ func TestIdentityIsRewrittenAfterAWriteWithUnknownOutcome(t *testing.T) {
 	identity.write = write
 	require.NoError(t, identity.save())
 	require.Equal(t, before, readFile(t, identity.path))
+}
+
+// Handshakes are handled concurrently, so an older value can arrive after a newer one. It must not replace that.
+func TestIdentityKeepsNewerValues(t *testing.T) {
+	identity, err := OpenIdentity(t.TempDir(), "n1")
+	require.NoError(t, err)
+	later := LastStart{StartCount: 3, ProcessNonce: "c"}
+	require.NoError(t, identity.setLastStart("n2", later))
+	require.NoError(t, identity.setLastStart("n2", LastStart{StartCount: 2, ProcessNonce: "b"}))
+	identity.noteFork("n2", Handshake{StartCount: 2, ProcessNonce: "b"}) // an ancestor of the intact directory
+	require.Equal(t, later, identity.lastStart("n2"))
+
+	require.NoError(t, errors.Join(identity.checkpoint(7), identity.checkpoint(6)))
+	require.EqualValues(t, 7, identity.progress())
+
+	// Membership 3 is stored while membership 2 waits for its turn.
+	identity.writing.Lock()
+	done := make(chan error, 1)
+	go func() { done <- identity.update(Membership{Index: 2}) }()
+	polltest.Eventually(t, time.Minute, "the update waits", func() bool {
+		stacks := make([]byte, 1<<20)
+		return strings.Contains(string(stacks[:runtime.Stack(stacks, true)]), "(*Identity).change(")
+	})
+	identity.Membership.Index = 3
+	identity.writing.Unlock()
+	require.NoError(t, <-done)
+	require.EqualValues(t, 3, identity.Current().Index)
+}
+
+// A copy of a running node's memory and disk has the same start, so only its progress gives it away.
+func TestIdentityDetectsRollbackWithinOneStart(t *testing.T) {
+	identity, err := OpenIdentity(t.TempDir(), "n1")
+	require.NoError(t, err)
+	seen := LastStart{StartCount: 1, ProcessNonce: identity.ProcessNonce, Progress: 1}
+	require.NotEmpty(t, identity.RollbackEvidence(seen))
+	require.NoError(t, identity.checkpoint(1))
+	require.Empty(t, identity.RollbackEvidence(seen))
 }
 
 func readFile(t *testing.T, path string) string {

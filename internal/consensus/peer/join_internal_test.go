@@ -50,3 +50,19 @@ func TestJoinAsksConfiguredAndRecordedAddresses(t *testing.T) {
 		})
 	}
 }
+
+func TestJoinAcceptsOnlyMembershipThatHasThisDirectory(t *testing.T) {
+	n1, predecessor := offlinePair(t)
+	n2 := offlinePort(t, t.TempDir(), "n2")
+	added := n1.membership()
+	added.Members = tableOf(n1, n2)
+	for name, m := range map[string]Membership{
+		"added":           added,
+		"predecessor":     predecessor.membership(),
+		"another cluster": InitialMembership(added.Members),
+	} {
+		j := &joiner{port: n2, logger: n2.cfg.Logger, stop: func() {}, logged: map[string]string{}}
+		j.receive("n1:1", Handshake{Cluster: added.ClusterID(), Membership: &m, Issued: []Voucher{{}}})
+		require.Equal(t, name == "added", j.accepted != nil, name)
+	}
+}

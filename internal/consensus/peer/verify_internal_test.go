@@ -2,8 +2,10 @@ package peer
 
 import (
 	"context"
+	"crypto/ed25519"
 	"crypto/x509"
 	"errors"
+	"io"
 	"net"
 	"net/url"
 	"os"
@@ -16,6 +18,9 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/base/certs"
+	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 )
 
 // These tests cover what a node concludes from a peer's handshake. Above all, it must detect a "rollback": a node that
@@ -118,7 +123,28 @@ func TestLaggingNodeAcceptsOnlyVouchedMembers(t *testing.T) {
 	lagging, n2 := offlinePair(t)
 	n3 := sponsor(t, n2, "n3")
 	n4 := sponsor(t, n3, "n4")
+	cluster := lagging.membership().ClusterID()
+	stranger := offlinePort(t, t.TempDir(), "x")
+	sign := func(v *Voucher, by *Port, cluster string) {
+		v.SponsorKey = by.cfg.Identity.Key.Public().(ed25519.PublicKey)
+		v.Signature = ed25519.Sign(by.cfg.Identity.Key, v.statement(cluster))
+	}
 	for name, forge := range map[string]func(*Handshake){
+		"a stranger named n2": func(h *Handshake) { sign(&h.Vouchers[0], stranger, cluster) },
+		"a stranger named n3": func(h *Handshake) { sign(&h.Vouchers[1], stranger, cluster) },
+		"another cluster's":   func(h *Handshake) { sign(&h.Vouchers[0], n2, "other") },
+		"a predecessor's": func(h *Handshake) {
+			h.Vouchers[1].Incarnation = "earlier"
+			sign(&h.Vouchers[1], n3, cluster)
+		},
+		"a changed incarnation": func(h *Handshake) {
+			h.Vouchers[0].Incarnation = stranger.cfg.Identity.Incarnation
+			sign(&h.Vouchers[1], stranger, cluster)
+		},
+		"no newer than the membership": func(h *Handshake) {
+			h.Vouchers[0].Index = lagging.membership().Index
+			sign(&h.Vouchers[0], n2, cluster)
+		},
 		"no vouchers":       func(h *Handshake) { h.Vouchers = nil },
 		"a broken chain":    func(h *Handshake) { h.Vouchers = h.Vouchers[1:] },
 		"another node's":    func(h *Handshake) { h.Vouchers = h.Vouchers[:1] },
@@ -249,6 +275,7 @@ func TestClientCertificateIsNotNode(t *testing.T) {
 	}
 	certificate.ExtKeyUsage = append(certificate.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
 	require.NoError(t, checkCertificate(certificate, "n2"))
+	require.Error(t, checkCertificate(certificate, "n"), "only the whole name matches")
 }
 
 // A peer reports that n2 was rolled back, runs twice, or was removed. That stops n2, through the callback Expelled, but
@@ -291,6 +318,10 @@ func TestIdentityIsReadableDuringWrite(t *testing.T) {
 	identity, writes := n1.cfg.Identity, 0
 	identity.write = func(string, []byte, os.FileMode) error {
 		writes++
+		if identity.writing.TryLock() {
+			identity.writing.Unlock()
+			return errors.New("other writers are not blocked")
+		}
 		if !identity.mu.TryLock() {
 			return errors.New("readers are blocked")
 		}
@@ -428,6 +459,9 @@ func TestHandshakeOfCallerIsRejected(t *testing.T) {
 		"a test clock":      func(_ *Port, h *Handshake) { h.TestClock = true },
 		"no cluster":        func(_ *Port, h *Handshake) { h.Cluster = "" },
 		"the node's own ID": func(n1 *Port, h *Handshake) { *h = n1.newHandshake(PurposeRaft) },
+		"news of its own removal": func(n1 *Port, h *Handshake) {
+			h.Membership.Index, h.Membership.Members = 9, tableOf(n1)
+		},
 		"a start that cannot be stored": func(n1 *Port, _ *Handshake) {
 			n1.cfg.Identity.write = func(string, []byte, os.FileMode) error { return os.ErrPermission }
 		},
@@ -437,6 +471,13 @@ func TestHandshakeOfCallerIsRejected(t *testing.T) {
 		spoil(n1, &h)
 		require.Error(t, n1.acceptCaller(h), name)
 	}
+}
+
+// Two copies of a directory can both pass the first check of their handshakes. Only the one that is stored may connect.
+func TestHandshakeIsCheckedAgainAfterStoringItsStart(t *testing.T) {
+	n1, _ := offlinePair(t)
+	require.NoError(t, n1.storeStart("n2", Handshake{StartCount: 2, ProcessNonce: "a"}))
+	require.Error(t, n1.storeStart("n2", Handshake{StartCount: 2, ProcessNonce: "b"}))
 }
 
 func TestMembershipIsReplacedOnlyByNewerOneOfItsCluster(t *testing.T) {
@@ -453,4 +494,39 @@ func TestMembershipIsReplacedOnlyByNewerOneOfItsCluster(t *testing.T) {
 	require.NoError(t, n1.SetMembership(older))
 	require.Equal(t, want, n1.membership())
 	require.Equal(t, want, n1.cfg.Identity.Current())
+}
+
+// brokenConn is a connection on which every write fails.
+type brokenConn struct {
+	net.Conn
+	err error
+}
+
+func (c brokenConn) Write([]byte) (int, error) { return 0, c.err }
+
+// Anybody on the network can break a TLS handshake. That must not make a node that requires TLS dial without it.
+func TestDialFallsBackToPlaintextOnlyIfTLSIsOptional(t *testing.T) {
+	dir := t.TempDir()
+	require.NoError(t, certs.CreateCA(dir, time.Now()))
+	require.NoError(t, certs.Issue(dir, certs.Request{Name: "n1", Hosts: []string{"127.0.0.1"}}, time.Now()))
+	cert, key := certs.Paths(dir, "n1")
+	source, err := tlsfiles.Open(tlsfiles.Files{Cert: cert, Key: key, CA: filepath.Join(dir, certs.CAFile)}, nil)
+	require.NoError(t, err)
+	p := offlinePort(t, t.TempDir(), "n1")
+	for _, c := range []struct {
+		required      bool
+		failure, want error
+	}{
+		{required: false, failure: io.EOF, want: nil},
+		{required: true, failure: io.EOF, want: io.EOF},
+		{required: false, failure: os.ErrDeadlineExceeded, want: os.ErrDeadlineExceeded},
+	} {
+		p.cfg.Security = &Security{Source: source, Required: c.required}
+		p.cfg.Dial = func(context.Context, string) (net.Conn, error) {
+			conn, _ := net.Pipe()
+			return brokenConn{conn, c.failure}, nil
+		}
+		_, err := p.connect(t.Context(), "n2")
+		require.ErrorIs(t, err, c.want, "%+v", c)
+	}
 }
