@@ -5,6 +5,7 @@ import (
 	"math"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -78,6 +79,8 @@ func TestLeadershipTransferTimeoutHasUnknownOutcome(t *testing.T) {
 type joining struct {
 	// reach is called when the leader looks for such a node at its address.
 	reach func() error
+	// spoil, if not nil, changes what such a node has reported.
+	spoil func(*peer.PendingNode)
 }
 
 func (*joining) SetConfiguration(uint64, raft.Configuration) error { return nil }
@@ -86,15 +89,19 @@ func (*joining) EntryVersion() uint64                              { return 0 }
 func (*joining) Outdated(uint64) []string                          { return nil }
 func (*joining) ServerID(name, incarnation string) string          { return name + "@" + incarnation }
 
-func (*joining) Pending() (nodes []peer.PendingNode) {
+func (j *joining) Pending() (nodes []peer.PendingNode) {
 	for _, id := range []string{"n0", "n1", "n2"} {
-		nodes = append(nodes, peer.PendingNode{ID: id, Incarnation: "new", PeerAddr: id, EntryVersion: math.MaxUint64})
+		node := peer.PendingNode{ID: id, Incarnation: "new", PeerAddr: id, EntryVersion: math.MaxUint64}
+		if j.spoil != nil {
+			j.spoil(&node)
+		}
+		nodes = append(nodes, node)
 	}
 	return nodes
 }
 
-func (j *joining) Identify(_ context.Context, n peer.PendingNode) (string, error) {
-	return n.Incarnation, j.reach()
+func (j *joining) Identify(_ context.Context, _ peer.PendingNode) (string, error) {
+	return "new", j.reach()
 }
 
 // A replacement removes the old member, and then adds the new one. The fault strikes in between, when there are
@@ -127,6 +134,12 @@ func TestPartialReplacementHasUnknownOutcome(t *testing.T) {
 					return injectFault(c, leader)
 				}
 				replace := lease.MemberChange{Action: lease.MemberReplace, ID: string(lost.id)}
+				directory.spoil = func(n *peer.PendingNode) { n.Incarnation = "other" }
+				require.ErrorContains(t, leader.ChangeMember(t.Context(), replace), "a different node responded")
+				directory.spoil = func(n *peer.PendingNode) { n.EntryVersion = 0 }
+				require.ErrorContains(t, leader.ChangeMember(t.Context(), replace), "upgrade its binary")
+				directory.spoil = nil
+
 				err := leader.ChangeMember(t.Context(), replace)
 				assert.ErrorIs(t, err, lease.ErrOutcomeUnknown)
 				assert.NotErrorIs(t, err, lease.ErrUnavailable)
@@ -220,5 +233,17 @@ func TestMemberChangeCountsOnlyVotersThatStoreEntries(t *testing.T) {
 		resume := followers[2].log.hang()
 		defer resume()
 		require.ErrorAs(t, change(lease.MemberPromote, followers[2]), new(*lease.MemberError))
+	})
+}
+
+// The member is still a voter when the promotion arrives, but no longer when it returns.
+func TestMemberChangeIsNotDoneWhileItsOppositeCommits(t *testing.T) {
+	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
+		c.setRoundTrip(20*time.Millisecond, c.members...)
+		demotion := raftnet.Raft(l.Node).DemoteVoter(followers[0].id, 0, 0)
+		synctest.Wait()
+		err := l.ChangeMember(t.Context(), lease.MemberChange{Action: lease.MemberPromote, ID: string(followers[0].id)})
+		require.ErrorContains(t, err, "changed concurrently")
+		require.NoError(t, demotion.Error())
 	})
 }
