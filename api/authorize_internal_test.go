@@ -67,6 +67,11 @@ func TestOversizedBatchIsRejectedAsAWhole(t *testing.T) {
 	}
 }
 
+// Anonymous clients are named after their address. A certificate must not take such a name, and with it their quota.
+func TestCertificateCannotPoseAsAnAddress(t *testing.T) {
+	require.Empty(t, identityOf(&x509.Certificate{Subject: pkix.Name{CommonName: "@10.0.0.1"}}))
+}
+
 // FuzzCertificateNames checks that no certificate name impersonates another identity, or makes a
 // denial impossible to encode.
 func FuzzCertificateNames(f *testing.F) {

@@ -3,6 +3,7 @@ package api_test
 import (
 	"context"
 	"io"
+	"net/http"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -34,6 +35,16 @@ func TestClusterIDIsCheckedOnEveryPath(t *testing.T) {
 		wantCode(t, err, wire.Mutates, lease.CodeWrongCluster)
 		wantCode(t, backupError(ctx, conn), wire.Reads, lease.CodeWrongCluster)
 	}
+
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+serveHTTP(t, n)+"/v1/leases", nil)
+	require.NoError(t, err)
+	request.Header.Set(wire.ClusterHeader, "c-2")
+	response, err := http.DefaultClient.Do(request)
+	require.NoError(t, err)
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
+	require.NoError(t, err)
+	require.Contains(t, string(body), lease.CodeWrongCluster)
 	require.Empty(t, n.takeProposedLeases())
 }
 

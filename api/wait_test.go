@@ -98,6 +98,25 @@ func TestWaitsAreForwarded(t *testing.T) {
 	}
 }
 
+// A revocation cancels a waiting acquire. But if the key was granted just before, the client must learn that.
+func TestRevocationEndsWaitUnlessGranted(t *testing.T) {
+	for granted, want := range map[bool]lease.Code{false: lease.CodeUnauthenticated, true: ""} {
+		ctx, n := startWithPolicy(t)
+		n.locked(func() {
+			n.wait = func(ctx context.Context, _ protocol.Poll) (lease.Result, error) {
+				n.access.Replace(&access.Policy{})
+				if ctx.Err() != nil && !granted {
+					return lease.Result{}, lease.ErrUnavailable
+				}
+				return lease.Result{}, nil
+			}
+		})
+		poll := &leasepb.AcquireRequest{Key: "orders/1", Owner: "o", TtlMs: 10000, WaitMs: 1000, RequestId: "r"}
+		_, err := leasepb.NewLeaseServiceClient(n.public).Acquire(ctx, poll)
+		require.Equal(t, want, lease.CodeOf(wire.FromCall(err, wire.Mutates)), "granted: %t", granted)
+	}
+}
+
 // revokingConn revokes all permissions as soon as an acquire has its response.
 type revokingConn struct {
 	grpc.ClientConnInterface

@@ -2,19 +2,23 @@ package api_test
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/api/internal/watch"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/peerpb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
@@ -116,6 +120,28 @@ func TestWatchResumedWithoutLeaderSendsNothing(t *testing.T) {
 		if u := recvUpdate(t, late); u.Position != position(1) {
 			t.Errorf("update with a leader: %+v, want position 1", u)
 		}
+	})
+}
+
+func TestWatchEndsWhenItsPermissionIsRevoked(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		policy, err := access.Parse(fmt.Appendf(nil, `
+tokens: [{identity: worker, sha256: %x}]
+rules: [{identities: [worker], permissions: [read], keys: [k]}]`, sha256.Sum256([]byte("secret"))))
+		require.NoError(t, err)
+		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
+			f.access = access.NewControl(policy)
+		})
+		client, _ := n.client()
+		ctx := metadata.AppendToOutgoingContext(t.Context(), "authorization", "Bearer secret")
+		stream, err := client.Watch(ctx, &leasepb.WatchRequest{Key: "k"})
+		require.NoError(t, err)
+		recvUpdate(t, stream)
+
+		n.access.Replace(&access.Policy{})
+		synctest.Wait()
+		n.applyEntry(grantChange("k", nil))
+		wantCode(t, errOf(stream.Recv()), wire.Reads, lease.CodeUnauthenticated)
 	})
 }
 
