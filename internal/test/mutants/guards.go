@@ -50,6 +50,42 @@ func storageGuards() []Mutant {
 					"high <= meta.snapshotIndex", "low <= meta.snapshotIndex",
 				},
 			}),
+		guardsOf(pkg, "TestLogRejectsGaps",
+			"the log continues directly after a snapshot", []guard{
+				{
+					"append-skips-entry-after-snapshot", "log.go",
+					"begin > next.snapshotIndex+1", "begin > next.snapshotIndex+2",
+				},
+			}),
+		guardsOf(pkg, "TestFailStopAfterCorruptReadInDeletion",
+			"every entry that is read is verified", []guard{
+				{"deletion-trusts-corrupt-entry", "store.go", "return v, s.verify(index, v)\n}", "return v, nil\n}"},
+			}),
+		guardsOf(pkg, "TestSnapshotThatFailsVerificationIsDiscarded",
+			"a snapshot counts only if it can be restored", []guard{
+				{"snapshot-not-verified", "snapshot_sink.go", "s.verify != nil", "false && s.verify != nil"},
+			}),
+		guardsOf(pkg, "TestSnapshotSurvivesCancellationOfAnother",
+			"a snapshot that is being written is not removed", []guard{
+				{
+					"cleanup-removes-open-snapshot", "snapshots.go",
+					" || s.writing[strings.TrimSuffix(name, unfinishedSuffix)]", "",
+				},
+			}),
+		guardsOf(pkg, "TestOpenRecordsIndexOfNewestSnapshot",
+			"a start records a snapshot that a crash left unrecorded", []guard{
+				{
+					"open-leaves-snapshot-unrecorded", "open.go",
+					"return s.store.setSnapshotIndex(contents.Snapshot)", "return nil",
+				},
+			}),
+		guardsOf(pkg, "TestOpenRejectsStaleLastEntry",
+			"the last entry matches the metadata record", []guard{
+				{
+					"stale-last-entry-accepted", "scan.go",
+					"s.sum != s.metadata.lastSum", "false && s.sum != s.metadata.lastSum",
+				},
+			}),
 	)
 }
 
@@ -91,6 +127,116 @@ func peerGuards() []Mutant {
 					"m.Index <= p.members.Index", "false && m.Index <= p.members.Index",
 				},
 				{"learner-recorded-as-voter", "membership.go", "server.Suffrage != raft.Voter", "false"},
+			}),
+		guardsOf(pkg, "TestLaggingNodeAcceptsOnlyVouchedMembers",
+			"a voucher proves one incarnation in one cluster, and only if a member has signed it", []guard{
+				{"voucher-as-old-as-membership", "voucher.go", "v.Index > m.Index", "v.Index >= m.Index"},
+				{
+					"voucher-sponsor-by-name", "voucher.go",
+					"m.Has(sponsor.ID, sponsor.Incarnation)", "slices.Contains(m.Members.Names(), sponsor.ID)",
+				},
+				{"voucher-chain-by-name", "voucher.go", "sponsor == proved", "sponsor.ID == proved.ID"},
+				{
+					"voucher-holder-by-name", "voucher.go",
+					"proved == Member{ID: h.ID, Incarnation: h.Incarnation}", "proved.ID == h.ID",
+				},
+				{"voucher-omits-cluster", "voucher.go", "clusterID, v.ID,", "\"\", v.ID,"},
+				{"voucher-omits-incarnation", "voucher.go", "v.Incarnation, v.Index)", "\"\", v.Index)"},
+			}),
+		guardsOf(pkg, "TestIdentityKeepsNewerValues",
+			"an older value never replaces a newer one in the identity", []guard{
+				{
+					"stored-membership-decreases", "identity.go",
+					"m.Index <= i.Membership.Index", "false && m.Index <= i.Membership.Index",
+				},
+				{"own-progress-decreases", "identity.go", "max(i.Progress, applied)", "applied"},
+				{"last-start-decreases", "laststart.go", "s.StartCount > i.LastStarts[id].StartCount", "true"},
+				{"earlier-start-counts-as-fork", "laststart.go", "ok && h.StartCount > known.StartCount", "ok"},
+			}),
+		guardsOf(pkg, "TestIdentityIsReadableDuringWrite",
+			"the identity file has one writer at a time", []guard{
+				{
+					"identity-writers-overlap", "identity_change.go",
+					"\ti.writing.Lock()\n\tdefer i.writing.Unlock()\n", "",
+				},
+			}),
+		guardsOf(pkg, "TestIdentityDetectsRollbackWithinOneStart",
+			"progress never decreases within a start", []guard{
+				{
+					"rollback-within-start-ignored", "rollback.go",
+					"seen.Progress > own.Progress", "false && seen.Progress > own.Progress",
+				},
+			}),
+		guardsOf(pkg, "TestHandshakeIsCheckedAgainAfterStoringItsStart",
+			"only one copy of a directory is accepted", []guard{
+				{"concurrent-copies-accepted", "learn.go", "lastStart(id)); reason != \"\"", "lastStart(id)); false"},
+				{
+					"same-start-of-another-copy", "rollback.go",
+					"h.ProcessNonce != seen.ProcessNonce", "false && h.ProcessNonce != seen.ProcessNonce",
+				},
+			}),
+		guardsOf(pkg, "TestHandshakeOfCallerIsRejected",
+			"a removed member is rejected", []guard{
+				{
+					"caller-outlives-its-removal", "learn.go",
+					"!p.membership().Has(h.ID, h.Incarnation)", "false && !p.membership().Has(h.ID, h.Incarnation)",
+				},
+			}),
+		guardsOf(pkg, "TestDialFallsBackToPlaintextOnlyIfTLSIsOptional",
+			"a failed TLS handshake is no reason to dial without TLS", []guard{
+				{"required-tls-falls-back", "security.go", "p.cfg.Security.Required || ", ""},
+				{"any-tls-error-falls-back", "security.go", " || !isPlaintextPeer(tlsErr)", ""},
+			}),
+		guardsOf(pkg, "TestClientCertificateIsNotNode",
+			"a certificate has the whole name of its node", []guard{
+				{
+					"certificate-name-matches-in-part", "security.go",
+					"slices.Contains(names, id)", "strings.Contains(strings.Join(names, \" \"), id)",
+				},
+			}),
+		guardsOf(pkg, "TestHandshakeRejectsForgery",
+			"the dialing side checks the name in the certificate", []guard{
+				{"dial-ignores-certificate-name", "dial.go", "checkName(conn, response.ID), ", ""},
+			}),
+		guardsOf(pkg, "TestBootstrapDiscardsHandshakeAfterSettingsChange",
+			"all nodes agree on the incarnations", []guard{
+				{
+					"bootstrap-only-counts-incarnations", "bootstrap_roster.go",
+					"maps.Equal(r.views[id].Handshaken, r.incarnations)",
+					"maps.EqualFunc(r.views[id].Handshaken, r.incarnations, func(_, _ string) bool { return true })",
+				},
+			}),
+		guardsOf(pkg, "TestBootstrapAdoptsOnlyClusterOfItsOwnDirectory",
+			"an empty node neither takes the place of a member nor creates a second cluster", []guard{
+				{
+					"bootstrap-result-changes", "bootstrap.go",
+					"if b.result.ended() {\n\t\treturn", "if false {\n\t\treturn",
+				},
+				{
+					"bootstrap-ignores-cluster-id", "bootstrap_existing.go",
+					"h.Cluster != members.ClusterID()", "false && h.Cluster != members.ClusterID()",
+				},
+				{
+					"bootstrap-trusts-later-member", "bootstrap_existing.go",
+					"initial.Has(h.ID, h.Incarnation)", "initial.Exists()",
+				},
+				{
+					"replacement-adopts-bootstrap", "bootstrap_existing.go",
+					"own.Incarnation == atBootstrap.Incarnation", "own.ID == atBootstrap.ID",
+				},
+				{
+					"removed-node-keeps-bootstrapping", "bootstrap_existing.go",
+					"|| wasInitial", "|| false && wasInitial",
+				},
+				{
+					"stranger-keeps-bootstrapping", "bootstrap_existing.go",
+					"|| fromListedNode", "|| false && fromListedNode",
+				},
+			}),
+		guardsOf(pkg, "TestJoinAcceptsOnlyMembershipThatHasThisDirectory",
+			"a node joins only the cluster that has added its directory", []guard{
+				{"join-as-predecessor", "join.go", "h.Membership.Has(own.ID, own.Incarnation)", "own != nil"},
+				{"join-ignores-cluster-of-membership", "join.go", " || h.Membership.ClusterID() != h.Cluster", ""},
 			}),
 	)
 }
@@ -139,6 +285,24 @@ func raftcompatGuards() []Mutant {
 				{"matched-index-of-another-term", "acks.go", "a.term == term {", "a.term <= term {"},
 				{"matched-index-outlives-its-term", "acks.go", "if a.term == last.term {", "if a.term >= last.term {"},
 			}),
+		guardsOf(pkg, "TestSnapshotDeletesConflictingEntries",
+			"a snapshot replaces the entries that conflict with it", []guard{
+				{
+					"conflicting-entries-outlive-snapshot", "snapshot_store.go",
+					"entry.Term != meta.Term", "false && entry.Term != meta.Term",
+				},
+			}),
+		guardsOf(pkg, "TestSnapshotFailureStopsNodeOnlyOnceStored",
+			"a received snapshot is both stored and restored, or neither", []guard{
+				{
+					"failed-restore-keeps-running", "snapshot_receive.go",
+					"received.durable {", "false && received.durable {",
+				},
+				{
+					"received-snapshot-error-dropped", "snapshot_receive.go",
+					"s.durable = err == nil\n\treturn err", "s.durable = err == nil\n\treturn nil",
+				},
+			}),
 	)
 }
 
@@ -178,6 +342,24 @@ func raftnetGuards() []Mutant {
 				{
 					"expired-poll-ignores-its-acquire", "waitqueue_poll.go",
 					"if p.hasAcquireInFlight() {\n\t\tp.state = pollClosing", "if false {\n\t\tp.state = pollClosing",
+				},
+			}),
+		guardsOf(pkg, "TestPartialReplacementHasUnknownOutcome",
+			"only a reachable node that can read the log is added", []guard{
+				{
+					"another-node-proves-address", "memberchange.go",
+					"incarnation != p.Incarnation", "false && incarnation != p.Incarnation",
+				},
+				{
+					"outdated-node-is-added", "memberchange.go",
+					"p.EntryVersion < settings.EntryVersion", "false && p.EntryVersion < settings.EntryVersion",
+				},
+			}),
+		guardsOf(pkg, "TestMemberChangeIsNotDoneWhileItsOppositeCommits",
+			"a change counts as done only in the current membership", []guard{
+				{
+					"member-change-done-in-old-membership", "memberchange.go",
+					"index != m.index", "false && index != m.index",
 				},
 			}),
 	)
@@ -260,6 +442,35 @@ func apiGuards() []Mutant {
 				{
 					"forwarded-change-unknown-as-failed", "members.go",
 					"wire.FromCall(err, wire.Mutates)", "wire.FromCall(err, wire.Reads)",
+				},
+			}),
+		guardsOf(pkg, "TestRevocationEndsWaitUnlessGranted",
+			"a revocation ends a wait, but hides no grant", []guard{
+				{
+					"wait-outlives-permission", "authorize.go",
+					"acquire.GetWaitMs() > 0", "false && acquire.GetWaitMs() > 0",
+				},
+				{"revocation-hides-grant", "authorize_revoke.go", "revoked && err != nil", "revoked"},
+			}),
+		guardsOf(pkg, "TestWatchEndsWhenItsPermissionIsRevoked",
+			"a revocation ends a watch", []guard{
+				{
+					"watch-outlives-permission", "authorize_revoke.go",
+					"serve(&streamWithContext{stream, ctx})", "serve(stream)",
+				},
+			}),
+		guardsOf(pkg, "TestClusterIDIsCheckedOnEveryPath",
+			"a node serves no HTTP request for another cluster", []guard{
+				{
+					"http-ignores-cluster-id", "gateway_call.go",
+					"len(values) > 0", "len(values) > 0 && name != wire.ClusterHeader",
+				},
+			}),
+		guardsOf(pkg, "TestCertificateCannotPoseAsAnAddress",
+			"no identity looks like an address", []guard{
+				{
+					"certificate-poses-as-address", "credentials.go",
+					"!flow.IsIdentity(name)", "false && !flow.IsIdentity(name)",
 				},
 			}),
 	)
