@@ -52,7 +52,7 @@ func (*upgrading) Outdated(uint64) []string { return []string{"n2"} }
 
 // Pending returns the nodes that are waiting to join.
 func (*upgrading) Pending() []peer.PendingNode {
-	return []peer.PendingNode{{ID: "old", Incarnation: "old", PeerAddr: "old", EntryVersion: fsm.EntryVersion - 1}}
+	return []peer.PendingNode{{ID: "old", Incarnation: "new", PeerAddr: "old", EntryVersion: fsm.EntryVersion - 1}}
 }
 
 // configure installs the fake, and has the leader raise the version once all members have supported it for 1 s.
