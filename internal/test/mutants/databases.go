@@ -136,10 +136,24 @@ func databases() []Mutant {
 		},
 		{
 			Name:    "database-deleted-without-an-audit",
-			Rule:    "local files are deleted only when the store is known to have them",
-			Edits:   []Edit{{File: tenantdb + "/vanished.go", Old: "return l.lacks(chain)", New: "return nil"}},
+			Rule:    "an owner repairs the store before it deletes its local files",
+			Edits:   []Edit{{File: tenantdb + "/vanished.go", Old: "l.lacks(d.chain)", New: "l.lacks(nil)"}},
 			Package: "./" + tenantdb,
 			Test:    "TestCloseStoresVanishedFilesAgain",
+		},
+		{
+			Name:    "database-repaired-by-former-owner",
+			Rule:    "only the holder of the lease repairs the store",
+			Edits:   []Edit{{File: tenantdb + "/vanished.go", Old: "_ = d.lease.Renew(ctx)", New: "_ = ctx"}},
+			Package: "./" + tenantdb,
+			Test:    "TestFormerOwnerRepairsAndKeepsNothing",
+		},
+		{
+			Name:    "database-recreated-from-cache",
+			Rule:    "a cached copy, which may be out of date, does not replace an absent tenant",
+			Edits:   []Edit{{File: tenantdb + "/vanished.go", Old: "if l.Head().IsZero() &&", New: "if false &&"}},
+			Package: "./" + tenantdb,
+			Test:    "TestStandbyKeepsTheCopyOfAnAbsentTenantOnlyAtATakeover",
 		},
 		{
 			Name: "database-manifest-trusted-forever",

@@ -103,8 +103,7 @@ func (s *service) bind(store *Store) error { return store.Bind(s.t.Context(), s.
 type replica struct {
 	*service
 	*Manager
-	objects    *observedStore
-	closeError string // that Close is expected to return
+	objects *observedStore
 }
 
 // replica starts a replica of the service. Each of changes, such as withoutHistory, adjusts its configuration.
@@ -123,13 +122,8 @@ func (s *service) replica(changes ...func(*Config)) *replica {
 	}
 	m, err := NewManager(config)
 	require.NoError(s.t, err)
-	r := &replica{service: s, Manager: m, objects: observed}
-	s.t.Cleanup(func() {
-		if r.closeError == "" {
-			require.NoError(s.t, m.Close())
-		}
-	})
-	return r
+	s.t.Cleanup(func() { require.NoError(s.t, m.Close()) })
+	return &replica{service: s, Manager: m, objects: observed}
 }
 
 func withoutHistory(c *Config) { c.Retention = 0 }

@@ -3,9 +3,11 @@
 package tenantdb
 
 import (
+	"cmp"
+	"context"
 	"os"
-	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -23,11 +25,6 @@ func (s *service) startStandby(changes ...func(*Config)) *replica {
 
 func (r *replica) refreshCopy() error {
 	return r.refreshStandby(r.t.Context(), r.config.Store.tenant(acme))
-}
-
-func (r *replica) shutDown() error {
-	r.leaveStandby(r.config.Store.tenant(acme))
-	return r.Close()
 }
 
 func (r *replica) cachedCopy() cached {
@@ -123,55 +120,82 @@ func TestStandbyReportsVanishedObjectsAndStoresThemAgain(t *testing.T) {
 		"snapshot":    0,
 		"last upload": 1,
 	} {
-		for event, cause := range map[string]func(*replica){
-			"takeover": func(r *replica) { require.Equal(r.t, "ab", r.start(acme).notes()) },
-			"shutdown": func(r *replica) { require.NoError(r.t, r.shutDown()) },
-		} {
-			t.Run(name+" before a "+event, func(t *testing.T) {
-				s := newService(t)
-				o := s.replica().start(acme).write("a", "b")
-				r := s.startStandby()
-				require.NoError(t, os.Remove(s.dir+"/"+o.tenant.fileName(o.chain[vanished])))
-				require.ErrorIs(t, r.refreshCopy(), ErrCorrupt)
-				mount := s.unmount()
-				require.Error(t, r.refreshCopy())
-				mount()
-				cause(r)
-				require.Equal(t, "ab", s.replica().start(acme).notes())
-			})
-		}
+		t.Run(name, func(t *testing.T) {
+			s := newService(t)
+			o := s.replica().start(acme).write("a", "b")
+			r := s.startStandby()
+			require.NoError(t, os.Remove(s.dir+"/"+o.tenant.fileName(o.chain[vanished])))
+			require.ErrorIs(t, r.refreshCopy(), ErrCorrupt)
+			mount := s.unmount()
+			require.Error(t, r.refreshCopy())
+			mount()
+			require.NotContains(t, s.log.String(), "has vanished", "it does not hold the lease yet")
+			require.Equal(t, "ab", r.start(acme).notes())
+			require.Equal(t, "ab", s.replica().start(acme).notes())
+		})
 	}
 }
 
-// The copy lacks "b", so it must not become the head. But it may be all that is left.
-func TestStandbyKeepsTheCopyOfAnAbsentTenant(t *testing.T) {
-	for event, cause := range map[string]func(*replica, owner){
-		"takeover": func(r *replica, _ owner) { require.ErrorIs(r.t, r.startError(acme), ErrCorrupt) },
-		"shutdown": func(*replica, owner) {},
-		"empty leader": func(r *replica, o owner) {
-			require.NoError(r.t, os.Remove(r.dir+"/"+o.tenant.indexName()))
-			r.service.replica().start(acme).write("x")
-			require.ErrorIs(r.t, r.refreshCopy(), errPassedOver)
-			require.NoError(r.t, r.refreshCopy())
-		},
-	} {
-		t.Run(event, func(t *testing.T) {
-			s := newService(t)
-			o := s.replica().start(acme).write("a")
-			r := s.startStandby()
-			o.write("b")
-			require.NoError(t, os.RemoveAll(s.dir+"/"+o.tenant.dir))
-			require.ErrorIs(t, r.refreshCopy(), ErrCorrupt)
-			cause(r, o)
+// The copy lacks "b", so it must not become the head. But it may be all that is left, which only a holder can tell.
+func TestStandbyKeepsTheCopyOfAnAbsentTenantOnlyAtATakeover(t *testing.T) {
+	s := newService(t)
+	o := s.replica().start(acme).write("a")
+	successor, bystander := s.startStandby(), s.startStandby()
+	o.write("b")
+	require.NoError(t, os.RemoveAll(s.dir+"/"+o.tenant.dir))
+	require.ErrorIs(t, bystander.refreshCopy(), ErrCorrupt)
+	require.NoError(t, bystander.Close())
+	require.Empty(t, bystander.keptNotes())
 
-			r.closeError = "may lack 1 databases"
-			require.ErrorContains(t, r.shutDown(), r.closeError)
-			require.NotContains(t, s.log.String(), "has vanished")
-			kept, _ := filepath.Glob(r.config.TempDir + "/*/db.sqlite")
-			require.Len(t, kept, 1)
-			require.Equal(t, "a", connect(t, kept[0]).notes())
+	for range 2 {
+		require.ErrorIs(t, successor.startError(acme), ErrCorrupt)
+	}
+	require.NotContains(t, s.log.String(), "has vanished")
+	require.Equal(t, []string{"a"}, successor.keptNotes())
+}
+
+// The leader merges and deletes a small file while the standby is downloading a large one before it.
+func TestStandbyDownloadsALargeFileOnceWhileOthersAreDeleted(t *testing.T) {
+	s := newService(t)
+	o := s.replica().start(acme).grow(4 * largeBytes).write("a")
+	store := new(gappyStore)
+	r := s.startStandby(func(c *Config) {
+		store.Store = c.Store.objects.Store
+		c.Store.objects.Store = store
+	})
+	o.exec("CREATE TABLE migrated AS SELECT randomblob(?)", largeBytes)
+	o.write("b", "c")
+	store.deleted = o.tenant.fileName(o.chain[len(o.chain)-1])
+	store.missed = make(chan struct{})
+	r.objects.down.Store(0)
+
+	require.NoError(t, r.refreshCopy())
+	require.Equal(t, "abc", r.start(acme).notes())
+	require.InEpsilon(t, largeBytes, r.objects.down.Load(), 0.1)
+}
+
+// gappyStore lacks a file at the first attempt to read it. Until then, it delays the other files.
+type gappyStore struct {
+	objects.Store
+	deleted string
+	missed  chan struct{}
+	once    sync.Once
+}
+
+func (s *gappyStore) Get(ctx context.Context, name string, part objects.Range) (data []byte, err error) {
+	if !strings.Contains(name, pages) || s.deleted == "" {
+		return s.Store.Get(ctx, name, part)
+	}
+	if name == s.deleted {
+		s.once.Do(func() {
+			err = objects.ErrNotFound
+			close(s.missed)
 		})
 	}
+	if err != nil || !await(ctx, s.missed) {
+		return nil, cmp.Or(err, ctx.Err())
+	}
+	return s.Store.Get(ctx, name, part)
 }
 
 // An ordinary entry would be evicted, and a standby would then download the database again and again.

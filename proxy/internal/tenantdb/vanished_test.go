@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -34,122 +35,118 @@ func TestCloseStoresVanishedFilesAgain(t *testing.T) {
 	}
 }
 
-func TestCloseStoresNothingThatALaterOwnerHasReplaced(t *testing.T) {
-	s := newService(t)
-	former := s.replica()
-	o := former.start(acme).write("a", "b")
-	s.replica(withoutHistory).start(acme).write("c")
-	s.await("one file is left", func() bool { paths, _ := s.files(pages); return len(paths) == 1 })
-	require.NoError(t, o.Close(t.Context()))
-	require.NoError(t, former.Close())
-	require.NotContains(t, s.log.String(), "has vanished")
+// keptNotes returns the notes of each database that the replica has kept.
+func (r *replica) keptNotes() (notes []string) {
+	kept, _ := filepath.Glob(r.config.TempDir + "/leasenode-kept-*/db.sqlite")
+	for _, path := range kept {
+		require.Contains(r.t, r.log.String(), path)
+		notes = append(notes, connect(r.t, path).notes())
+	}
+	return notes
 }
 
-func TestCloseStoresAnUploadThatTheNextOwnerHasMissed(t *testing.T) {
-	s := newService(t)
-	former := s.replica()
-	o := former.start(acme).write("a", "b")
-	last := o.chain[1]
-	require.NoError(t, os.Remove(s.dir+"/"+o.tenant.fileName(last)))
-	require.Equal(t, "a", s.replica().start(acme).notes())
-	require.NoError(t, former.Close())
-	notes, _, err := s.exportAs(ExportRequest{Version: last.Version})
-	require.NoError(t, err)
-	require.Equal(t, "ab", notes)
-	require.Equal(t, "a", s.replica().start(acme).notes(), "it is a stray")
-}
-
-func TestCloseKeepsADatabaseThatTheStoreMayLack(t *testing.T) {
-	for name, fault := range map[string]func(*replica){
-		"no listing": func(r *replica) { r.unmount() },
-		"no upload": func(r *replica) {
-			paths, _ := r.files(pages)
-			require.NoError(r.t, os.Remove(paths[0]))
-			require.NoError(r.t, os.Remove(filepath.Join(r.dir, objects.Manifest)))
+// In each case, the store lacks the files of an owner that does not know yet that it has lost its lease.
+func TestFormerOwnerRepairsAndKeepsNothing(t *testing.T) {
+	for name, event := range map[string]func(*service, owner){
+		"replaced": func(s *service, _ owner) {
+			s.replica(withoutHistory).start(acme).write("c")
+			s.await("one file is left", func() bool { paths, _ := s.files(pages); return len(paths) == 1 })
 		},
+		"absent": func(s *service, o owner) {
+			s.replica().start(acme).write("c").stop()
+			require.NoError(s.t, os.RemoveAll(s.dir+"/"+o.tenant.dir))
+		},
+		"erased": func(s *service, _ owner) {
+			require.NoError(s.t, s.acquire(acme).Forget(s.t.Context()))
+			s.await("it is erased", func() bool { paths, _ := s.files(""); return len(paths) == 0 })
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newService(t)
+			former := s.replica()
+			o := former.start(acme).write("a", "b")
+			event(s, o)
+			require.NoError(t, o.audit(t.Context()))
+			require.NoError(t, former.Close())
+			require.NotContains(t, s.log.String(), "has vanished")
+			require.Empty(t, former.keptNotes())
+		})
+	}
+}
+
+func TestOwnerRepairsNothingThatItHasForgotten(t *testing.T) {
+	r := newService(t).replica()
+	o := r.start(acme).write("a")
+	require.NoError(t, o.lease.Forget(t.Context()))
+	r.await("it is erased", func() bool { paths, _ := r.files(""); return len(paths) == 0 })
+	require.NoError(t, r.Close())
+	require.NotContains(t, r.log.String(), "has vanished")
+	require.Empty(t, r.keptNotes())
+}
+
+func TestCloseKeepsADatabaseOnlyIfALossCannotBeRepaired(t *testing.T) {
+	expire := func(r *replica) { // as a lifecycle rule does
+		paths, _ := r.files(pages)
+		require.NoError(r.t, os.Remove(paths[0]))
+		require.NoError(r.t, os.Remove(filepath.Join(r.dir, objects.Manifest)))
+	}
+	for name, test := range map[string]struct {
+		fault func(*replica)
+		want  []string
+	}{
+		"no listing":     {fault: func(r *replica) { r.unmount() }},
+		"no upload":      {expire, []string{"ab"}},
+		"stepping aside": {func(r *replica) { expire(r); r.Abandon() }, []string{"ab"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newService(t).replica()
 			r.start(acme).write("a", "b").stop()
 			r.start(acme)
-			fault(r)
-			r.closeError = "may lack 1 databases"
-			require.ErrorContains(t, r.Close(), r.closeError)
+			test.fault(r)
+			require.NoError(t, r.Close())
 
-			kept, _ := filepath.Glob(r.config.TempDir + "/*/db.sqlite")
-			require.Len(t, kept, 1)
-			require.Contains(t, r.log.String(), kept[0])
 			r.service.dir = t.TempDir()
 			r.service.cluster = newSerialService(t).cluster
 			r.service.replica(func(c *Config) { c.TempDir = r.config.TempDir }) // which removes abandoned copies
-			require.Equal(t, "ab", connect(t, kept[0]).notes())
+			require.Equal(t, test.want, r.keptNotes())
 		})
 	}
 }
 
-// silentLister lists nothing until resume is closed.
+// silentLister lists nothing while silent is set, and counts those listings.
 type silentLister struct {
 	objects.Store
-	resume chan struct{}
+	silent  atomic.Bool
+	waiting atomic.Int64
 }
 
-func (s silentLister) List(ctx context.Context, dir string, visit func(objects.Object)) error {
-	await(ctx, s.resume)
-	return s.Store.List(ctx, dir, visit)
+func (s *silentLister) List(ctx context.Context, dir string, visit func(objects.Object)) error {
+	if !s.silent.Load() {
+		return s.Store.List(ctx, dir, visit)
+	}
+	s.waiting.Add(1)
+	defer s.waiting.Add(-1)
+	<-ctx.Done()
+	return ctx.Err()
 }
 
-// withSilentLister returns a replica whose listings hang from the call of silence until that of resume.
-func (s *service) withSilentLister() (r *replica, silence, resume func()) {
-	lister := &silentLister{resume: make(chan struct{})}
-	resume = func() { close(lister.resume) }
-	resume()
-	r = s.replica(func(c *Config) {
+// If they waited in groups, a drain of thousands would take minutes.
+func TestClosingTenantsGiveUpOnASilentStoreTogether(t *testing.T) {
+	lister := new(silentLister)
+	r := newService(t).replica(func(c *Config) {
 		lister.Store = c.Store.objects.Store
 		c.Store.objects.Store = lister
 	})
-	return r, func() { lister.resume = make(chan struct{}) }, resume
-}
-
-// If each waited for its audit, the tenants would take longer than the test allows.
-func TestCloseOfManyTenantsDoesNotWaitForTheirAudits(t *testing.T) {
-	r, silence, resume := newService(t).withSilentLister()
-	var owners []owner
-	for i := range 2 * waitTimeout / maxAuditWait {
-		owners = append(owners, r.start(fmt.Sprint("notes/", int(i))).write("a"))
+	const tenants = maxTransitions + 1
+	for i := range tenants {
+		r.start(fmt.Sprint("notes/", i)).write("a")
 	}
-	silence()
-	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
-	defer cancel()
-	for _, o := range owners {
-		o.stop()
-	}
-	require.NoError(t, ctx.Err())
-	require.Len(t, r.localFiles(), len(owners), "the files stay until the store has confirmed them")
-	resume()
-	r.await("the files are deleted", func() bool { return len(r.localFiles()) == 0 })
-}
-
-func TestCloseGivesUpOnAStoreThatListsNothing(t *testing.T) {
-	r, silence, _ := newService(t).withSilentLister()
-	r.start(acme).write("a")
-	silence()
-	r.closeError = "may lack 1 databases"
-	require.ErrorContains(t, r.Close(), r.closeError)
-}
-
-// The audit cannot rely on the watch: that has forgotten the floor, as after a retirement.
-func TestAuditBringsNoErasedTenantBack(t *testing.T) {
-	r, silence, resume := newService(t).withSilentLister()
-	o := r.start(acme).grow(largeBytes)
-	silence()
-	o.stop()
-	require.NoError(t, r.acquire(acme).Forget(t.Context()))
-	r.service.replica()
-	r.await("it is erased", func() bool { paths, _ := r.files(""); return len(paths) == 0 && r.floor(acme).Lease > 0 })
-	r.noteFloor(acme, 0)
-	resume()
-	r.await("the files are deleted", func() bool { return len(r.localFiles()) == 0 })
-	require.NotContains(t, r.log.String(), "has vanished")
+	lister.silent.Store(true)
+	closed := make(chan error, 1)
+	go func() { closed <- r.Close() }()
+	r.await("all are listing", func() bool { return lister.waiting.Load() >= tenants })
+	require.NoError(t, <-closed)
+	require.Empty(t, r.keptNotes())
 }
 
 func TestCloseAuditsWithoutRoomForADirectory(t *testing.T) {
