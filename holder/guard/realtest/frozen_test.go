@@ -1,17 +1,22 @@
 package realtest_test
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"database/sql"
+	"errors"
+	"fmt"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/go-sql-driver/mysql"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder/guard"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
 // To the database, a frozen owner is a connection that stays open and sends nothing. So these tests freeze an owner
@@ -22,6 +27,8 @@ const (
 	idleLimit = 30 * time.Second
 	// successorTimeout leaves a busy machine time to apply that limit.
 	successorTimeout = 2 * idleLimit
+	// poolSize is PgBouncer's default.
+	poolSize = 20
 )
 
 func TestFrozenOwnerInPostgreSQL(t *testing.T) {
@@ -33,8 +40,20 @@ func TestFrozenOwnerInPostgreSQL(t *testing.T) {
 	defer subtests.Wait()
 	run := func(name string, test func(*testing.T)) { subtests.Go(func() { t.Run(name, test) }) }
 
-	run("successor commits", func(t *testing.T) {
-		testSuccessorCommits(t, d, d.session(t))
+	run("pool with the default limit", func(t *testing.T) { testFrozenPool(t, d, "0") })
+	run("pool with its own limit", func(t *testing.T) { testFrozenPool(t, d, "10s") })
+	run("healthy pool", func(t *testing.T) { testHealthyPool(t, d) })
+	run("wait counts against a longer setting", func(t *testing.T) {
+		key := rand.Text()
+		first := d.begin(t, d.session(t), key)
+		conn := d.session(t, "SET idle_in_transaction_session_timeout = '1h'")
+		var holder sync.WaitGroup
+		defer holder.Wait()
+		holder.Go(func() {
+			_, err := first.ExecContext(t.Context(), "SELECT pg_sleep(10)")
+			assert.NoError(t, errors.Join(err, first.Commit()))
+		})
+		require.Less(t, idleSetting(t, d.begin(t, conn, key)), time.Hour-time.Second)
 	})
 	run("longer setting wins", func(t *testing.T) {
 		tx := d.begin(t, d.session(t, "SET idle_in_transaction_session_timeout = '1h'"), rand.Text())
@@ -49,13 +68,16 @@ func TestFrozenOwnerInPostgreSQL(t *testing.T) {
 		require.NoError(t, tx.Commit())
 	})
 	run("setting lasts for one transaction", func(t *testing.T) {
-		for before, during := range map[string]string{"0": "30s", "20s": "20s", "1h": "1h"} {
-			conn := d.session(t, "SET idle_in_transaction_session_timeout = '"+before+"'")
+		// PostgreSQL shows each of these in another unit.
+		for _, before := range []time.Duration{0, 9500 * time.Millisecond, 20 * time.Second, 5 * time.Minute, time.Hour, 24 * time.Hour} {
+			conn := d.session(t, fmt.Sprint("SET idle_in_transaction_session_timeout = ", before.Milliseconds()))
 			key := rand.Text()
 			for range 5 { // PostgreSQL can switch to a generic plan after five executions
 				for _, end := range []func(*sql.Tx) error{(*sql.Tx).Commit, (*sql.Tx).Rollback} {
+					began := time.Now()
 					tx := d.begin(t, conn, key)
-					require.Equal(t, during, idleSetting(t, tx))
+					during := idleSetting(t, tx)
+					require.InDelta(t, cmp.Or(before, idleLimit), during, float64(time.Since(began)+time.Millisecond))
 					require.NoError(t, end(tx))
 					require.Equal(t, before, idleSetting(t, conn))
 				}
@@ -65,6 +87,84 @@ func TestFrozenOwnerInPostgreSQL(t *testing.T) {
 			require.Equal(t, before, idleSetting(t, conn), "after the statement outside a transaction")
 		}
 	})
+}
+
+// testFrozenPool freezes an owner with one transaction that has the row, and the rest of its pool waiting for it. setting
+// is the owner's idle_in_transaction_session_timeout.
+func testFrozenPool(t *testing.T, d database, setting string) {
+	key := rand.Text()
+	var checks sync.WaitGroup
+	defer checks.Wait()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+
+	var pool []*sql.Conn
+	for range poolSize {
+		pool = append(pool, d.session(t, "SET application_name = '"+key+"'", "SET idle_in_transaction_session_timeout = '"+setting+"'"))
+	}
+	successor := table{d, d.connect(t), sql.LevelDefault}
+	sessions := func(condition string) (n int) {
+		query := "SELECT count(*) FROM pg_stat_activity WHERE application_name = $1 AND " + condition
+		require.NoError(t, successor.db.QueryRowContext(t.Context(), query, key).Scan(&n))
+		return n
+	}
+
+	frozen := d.begin(t, pool[0], key)
+	_, err := frozen.ExecContext(ctx, d.put, key, "1")
+	require.NoError(t, err)
+	for _, conn := range pool[1:] {
+		tx, err := conn.BeginTx(t.Context(), nil)
+		require.NoError(t, err)
+		// The frozen owner does not act on the result.
+		checks.Go(func() { _ = d.dialect.Check(ctx, tx, guard.Token{Key: key, Epoch: 1}) })
+	}
+	polltest.Eventually(t, idleLimit, "the pool waits for the row", func() bool { return sessions("wait_event_type = 'Lock'") == poolSize-1 })
+
+	// One commit proves little, because it can get through between two of the frozen transactions.
+	began := time.Now()
+	limited, stop := context.WithTimeout(ctx, successorTimeout)
+	defer stop()
+	write := func() {
+		err := successor.write(limited, guard.Token{Key: key, Epoch: 2}, "2", func() {})
+		require.NoError(t, err, "%d sessions of the frozen owner are left", sessions("true"))
+	}
+	for sessions("true") > 0 {
+		write()
+	}
+	for range poolSize {
+		write()
+	}
+	t.Logf("the successor commits steadily after %v", time.Since(began))
+	require.Error(t, frozen.Commit())
+	require.EqualValues(t, 2, successor.stamped(t, key))
+}
+
+// testHealthyPool queues a pool's transactions behind a slow one, for as long as the limit that half of them have set.
+// Some are then idle for longer than the 1 s that always remains of a limit.
+func testHealthyPool(t *testing.T, d database) {
+	key := rand.Text()
+	clock := d.session(t)
+	slow := d.begin(t, d.session(t), key)
+	var workers sync.WaitGroup
+	defer workers.Wait()
+	for i := range poolSize {
+		conn := d.session(t, fmt.Sprintf("SET idle_in_transaction_session_timeout = '%ds'", i%2*10))
+		workers.Go(func() {
+			tx, err := conn.BeginTx(t.Context(), nil)
+			if !assert.NoError(t, err) {
+				return
+			}
+			checkErr := d.dialect.Check(t.Context(), tx, guard.Token{Key: key, Epoch: 1})
+			var idleErr error
+			if i < 4 {
+				_, idleErr = clock.ExecContext(t.Context(), "SELECT pg_sleep(1.5)")
+			}
+			_, putErr := tx.ExecContext(t.Context(), d.put, key, "1")
+			assert.NoError(t, errors.Join(checkErr, idleErr, putErr, tx.Commit()))
+		})
+	}
+	_, err := slow.ExecContext(t.Context(), "SELECT pg_sleep(10)")
+	require.NoError(t, errors.Join(err, slow.Commit()))
 }
 
 func TestFrozenOwnerInMySQL(t *testing.T) {
@@ -128,8 +228,10 @@ func (d database) begin(t *testing.T, conn *sql.Conn, key string) *sql.Tx {
 	return tx
 }
 
-func idleSetting(t *testing.T, from rowQuerier) (value string) {
+func idleSetting(t *testing.T, from rowQuerier) time.Duration {
 	t.Helper()
-	require.NoError(t, from.QueryRowContext(t.Context(), "SHOW idle_in_transaction_session_timeout").Scan(&value))
-	return value
+	const query = "SELECT setting FROM pg_settings WHERE name = 'idle_in_transaction_session_timeout'"
+	var milliseconds int64
+	require.NoError(t, from.QueryRowContext(t.Context(), query).Scan(&milliseconds))
+	return time.Duration(milliseconds) * time.Millisecond
 }
