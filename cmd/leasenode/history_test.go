@@ -124,17 +124,18 @@ func TestParseSince(t *testing.T) {
 	zone := time.FixedZone("ELSE", -5*3600)
 	now := time.Date(2030, 3, 4, 5, 6, 7, 8, zone)
 	for text, want := range map[string]time.Time{
-		"1h30m":                     now.Add(-90 * time.Minute),
-		"250ms":                     now.Add(-250 * time.Millisecond),
-		"2030-03-01":                time.Date(2030, 3, 1, 0, 0, 0, 0, zone),
-		"2030-03-01 04:05":          time.Date(2030, 3, 1, 4, 5, 0, 0, zone),
-		"2030-03-01 04:05:06":       time.Date(2030, 3, 1, 4, 5, 6, 0, zone),
-		"2030-03-01T04:05":          time.Date(2030, 3, 1, 4, 5, 0, 0, zone),
-		"2030-03-01T04:05:06":       time.Date(2030, 3, 1, 4, 5, 6, 0, zone),
-		"2030-03-01T04:05:06.7Z":    time.Date(2030, 3, 1, 4, 5, 6, 700_000_000, time.UTC),
-		"2030-03-01T04:05:06+02:00": time.Date(2030, 3, 1, 2, 5, 6, 0, time.UTC),
-		"04:05":                     time.Date(2030, 3, 4, 4, 5, 0, 0, zone),
-		"04:05:06":                  time.Date(2030, 3, 4, 4, 5, 6, 0, zone),
+		"1h30m":                        now.Add(-90 * time.Minute),
+		"250ms":                        now.Add(-250 * time.Millisecond),
+		"2030-03-01":                   time.Date(2030, 3, 1, 0, 0, 0, 0, zone),
+		"2030-03-01 04:05":             time.Date(2030, 3, 1, 4, 5, 0, 0, zone),
+		"2030-03-01 04:05:06":          time.Date(2030, 3, 1, 4, 5, 6, 0, zone),
+		"2030-03-01T04:05":             time.Date(2030, 3, 1, 4, 5, 0, 0, zone),
+		"2030-03-01T04:05:06":          time.Date(2030, 3, 1, 4, 5, 6, 0, zone),
+		"2030-03-01T04:05:06.7Z":       time.Date(2030, 3, 1, 4, 5, 6, 700_000_000, time.UTC),
+		"2030-03-01T04:05:06+02:00":    time.Date(2030, 3, 1, 2, 5, 6, 0, time.UTC),
+		"2030-03-01T04:05:06.507+0100": time.Date(2030, 3, 1, 3, 5, 6, 507_000_000, time.UTC), // as in the log
+		"04:05":                        time.Date(2030, 3, 4, 4, 5, 0, 0, zone),
+		"04:05:06":                     time.Date(2030, 3, 4, 4, 5, 6, 0, zone),
 	} {
 		got, err := parseSince(text, now)
 		if err != nil || !got.Equal(want) {
