@@ -273,7 +273,8 @@ func lockStopped(t *testing.T, d *devCluster) {
 	got := next.awaitExit(t, exitOK)
 	assert.Empty(t, got.stdout, "output of the next owner")
 	l.signal(t, syscall.SIGCONT)
-	l.awaitExit(t, exitLost, fmt.Sprintf("fenced from %q at epoch", l.key), "killed sh", "sh was terminated")
+	l.awaitExit(t, exitLost, fmt.Sprintf("fenced from %q at epoch", l.key), "killed sh", "sh was terminated",
+		"does not stop any work that sh has handed to another program, such as a container")
 	assertExited(t, "the command", self)
 }
 
