@@ -265,6 +265,7 @@ func TestLeaderOutputAfterAnyUpgradeWaitsForItsCommits(t *testing.T) {
 
 func TestLeaderStartThatFailsGetsTheHintsThatApply(t *testing.T) {
 	simulateNotes(t, func(s *notesService) {
+		s.logsInfo = true
 		s.runOnLeader(func(*leaderRun) error { return errKilled })
 		r := s.start()
 		responseTo := func(start leaderStep) string {
@@ -272,12 +273,18 @@ func TestLeaderStartThatFailsGetsTheHintsThatApply(t *testing.T) {
 			time.Sleep(2 * s.config.TTL)
 			return r.get("/plain")
 		}
-		require.Regexp(s, "^503 .*database import.*proxy's user.*exclusive lock", r.get("/plain"))
+		require.Regexp(s, "^503 .*database import.*proxy's user", r.get("/plain"))
 
 		require.Regexp(s, "^200 ", responseTo(s.migration(taking(0))))
 		r.read("main")
 		s.currentRun().crash(errKilled)
 		response := responseTo(s.migration(func(*leaderRun) error { return errKilled }))
+		require.Regexp(s, "^503 .*its output says why", response)
+		require.NotContains(s, response, "Hint")
+		response = responseTo(func(run *leaderRun) error { // as a release that refuses a newer schema
+			_, err := run.query("SELECT count(*) FROM steps")
+			return errors.Join(err, errKilled)
+		})
 		require.Regexp(s, "^503 .*its output says why", response)
 		require.NotContains(s, response, "Hint")
 		require.Equal(s, 1, strings.Count(r.log.String(), "started with a new database"))
@@ -294,7 +301,7 @@ func TestLeaderStartThatFailsGetsTheHintsThatApply(t *testing.T) {
 				return errKilled
 			})
 			require.Regexp(s, "^503 .*TMPDIR is full", response)
-			require.NotContains(s, response, "exclusive lock")
+			require.NotContains(s, response, "proxy's user")
 		}
 		r.disk.limit.Store(nil)
 		responseTo(s.migration(taking(0)))

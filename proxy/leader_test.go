@@ -207,6 +207,7 @@ func TestLeaderRunsAgainWithoutARequest(t *testing.T) {
 
 func TestLeaderStartWithoutATimeLimitSaysWhatIsMissing(t *testing.T) {
 	simulate(t, func(s *service) {
+		s.logsInfo = true
 		s.config.StartTimeout = 0
 		setStep(&s.program.start, taking(time.Hour))
 		s.config.Health = "/healthz"
@@ -223,7 +224,7 @@ func TestLeaderStartWithoutATimeLimitSaysWhatIsMissing(t *testing.T) {
 		leader.handle("healthz", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNotFound) })
 		requireHint("must listen on --upstream, or else on $PORT")
 		time.Sleep(time.Hour)
-		requireHint("correct --health")
+		requireHint("waiting for --health, which responds with status 404")
 
 		leader.handlers.Clear()
 		require.Equal(s, "200 r1", standby.get("/"))
@@ -421,5 +422,31 @@ func TestLeaderFailuresAreCountedAcrossInstances(t *testing.T) {
 		time.Sleep(time.Minute)
 		require.Len(s, s.runs(), 4)
 		require.Contains(s, r.get(":81/metrics"), "\nleasenode_proxy_command_failures_total 2\n")
+	})
+}
+
+func TestLeaderThatClosesItsPortGetsNoAdviceToSetWhatIsSet(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.config.Health = "/healthz"
+		leader := s.startElection()[0]
+		closePort(s.currentRun())
+		time.Sleep(s.config.TTL)
+		require.Contains(s, leader.log.String(), "has closed its port")
+		require.NotContains(s, leader.log.String(), "set --health")
+	})
+}
+
+func TestLeaderStartThatIsSlowLogsNoWarning(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.logsInfo = true
+		s.config.Keys, s.config.Keyless, s.config.Health = []string{"main"}, nil, "/healthz"
+		setStep(&s.program.start, taking(5*time.Second))
+		r := s.start()
+		r.handle("healthz", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusServiceUnavailable) })
+		time.Sleep(20 * time.Second)
+		r.handlers.Clear()
+		require.Equal(s, "200 r1", r.get("/"))
+		require.Regexp(s, "(?s)does not respond yet.*waiting for --health.*503.*the command has started", r.log.String())
+		require.NotContains(s, r.log.String(), "WARN")
 	})
 }

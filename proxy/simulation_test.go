@@ -57,6 +57,8 @@ type service struct {
 	// config is for the replicas that start next. sidecar makes their proxies run no command.
 	config  proxy.Config
 	sidecar bool
+	// logsInfo makes them log more than their warnings.
+	logsInfo bool
 	// application replaces [replica.ServeHTTP], unless it is nil. databaseStore is the store of config.SQLite.
 	application   http.Handler
 	databaseStore objects.Store
@@ -183,7 +185,11 @@ func (s *service) launch(threads int, store *leasetest.Faulty) *replica {
 	c.Listen = r.name + ":80"
 	c.MetricsAddr = r.name + ":81"
 	c.Upstream = r.name + ":82"
-	c.Log = slog.New(slog.NewTextHandler(&r.log, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	level := slog.LevelWarn
+	if s.logsInfo {
+		level = slog.LevelInfo
+	}
+	c.Log = slog.New(slog.NewTextHandler(&r.log, &slog.HandlerOptions{Level: level}))
 	c.Simulate(&s.Network, s.clock, s.descriptors)
 	c.SimulateMachine(s.machine)
 	c.SimulateStore(s.databaseStore)

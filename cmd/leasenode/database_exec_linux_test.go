@@ -277,12 +277,31 @@ func TestExecStoresNothingIfItsLinkIsReplaced(t *testing.T) {
 	require.Empty(t, result.stdout)
 }
 
-func TestExecHintsAtALockAndAnImport(t *testing.T) {
+func TestExecHintsAtAnUnusedDatabaseAndAnImport(t *testing.T) {
 	s := newNotesService(t)
 	require.Equal(t, "200 a", s.startProxy().note("a"))
 	require.Contains(t, s.exec("other", "true").stderr, "leasenode database import")
-	require.Contains(t, s.exec("k", "exit 1").stderr, "exclusive lock")
+	require.Contains(t, s.exec("k", "exit 1").stderr, "cannot open its database")
 	e := s.edit("k")
 	e.notes.add("b")
-	require.NotContains(t, e.exit(t, "1").stderr, "exclusive lock")
+	require.NotContains(t, e.exit(t, "1").stderr, "cannot open its database")
+}
+
+func TestExecMakesTheLeaderLogNoWarning(t *testing.T) {
+	s := newNotesService(t)
+	p := startLeaderProxy(t, s.cluster, `echo "$LEASENODE_DATABASE"; exec $RELAY`, "--sqlite", s.store)
+	// The test opens the database in the command's place.
+	completeStart := func(run int) {
+		p.await("the command runs", func() bool { return strings.Count(p.stdout.String(), "\n") == run })
+		notes := new(notesProxy)
+		notes.database.Store(strings.Fields(p.stdout.String())[run-1])
+		require.Equal(t, strings.Repeat("a", run), notes.add("a"))
+		p.await("it has started", func() bool { return strings.Count(p.stderr.String(), "the command has started:") == run })
+		require.Regexp(t, "^200 ", p.get(p.url+"/get"))
+	}
+	completeStart(1)
+	require.Equal(t, exitOK, s.exec("main", "true").code)
+	completeStart(2)
+	require.Contains(t, p.stderr.String(), "cause=evicted")
+	require.NotContains(t, p.stderr.String(), "[WARN]")
 }

@@ -19,9 +19,6 @@ const (
 	// HintDiskFull is for an error of which [LacksSpace] is true.
 	HintDiskFull = "the disk of TMPDIR is full; it needs five times the size of the database, " +
 		"and room for everything that a start or a migration writes"
-	// A refused lock leaves no trace in the files, so this hint goes by what the command has printed.
-	hintLocked = `if it reports "database is locked", it asks for an exclusive lock or to leave WAL mode, ` +
-		"and can have neither; for Prisma, set PRISMA_SCHEMA_DISABLE_ADVISORY_LOCK=1"
 	hintUnread = "if it cannot open its database, check that it runs as the proxy's user, " +
 		"and uses $LEASENODE_DATABASE or the path of --sqlite-link"
 	hintNew = `the database is new; if the application needs an existing one, run "leasenode database import"`
@@ -51,9 +48,6 @@ func (d *Database) Hints() (hints []string) {
 	if !d.Used() {
 		hints = append(hints, hintUnread)
 	}
-	if state, _ := d.copy.State(); state == d.storedState { // it has committed nothing
-		hints = append(hints, hintLocked)
-	}
 	return hints
 }
 
@@ -66,9 +60,7 @@ func (e *Edit) Hint() string {
 	case isFull(realDisk{}, e.copy):
 		return HintDiskFull
 	case !e.copy.Used():
-		return hintUnread + "; " + hintLocked
-	case !e.HasChanges():
-		return hintLocked
+		return hintUnread
 	default:
 		return ""
 	}
