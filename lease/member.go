@@ -8,6 +8,7 @@ type MemberAction string
 // Membership actions. They are idempotent, so it is safe to retry after an unknown outcome.
 const (
 	// MemberAdd adds a joining node as a learner, which replicates the log but does not vote.
+	// It is rejected while a voter is down.
 	MemberAdd MemberAction = "add"
 	// MemberPromote makes a caught-up learner a voter.
 	MemberPromote MemberAction = "promote"

@@ -120,7 +120,34 @@ func (m *memberChange) add(ctx context.Context) error {
 		return m.reject("no node with that name is waiting to join: start it with --id %s, an empty data directory and a member in --cluster or --join",
 			m.ID)
 	}
+	if err := m.checkVotersRespond(ctx); err != nil {
+		return err
+	}
 	return m.addLearner(ctx, pending)
+}
+
+// checkVotersRespond returns an error if a voter is down. Such a voter still counts toward the quorum, so a node that
+// is added to take its place would not let the cluster tolerate another failure.
+//
+// replace() and promote() must not call it: they are the two steps of a repair, and several voters can be lost at once.
+func (m *memberChange) checkVotersRespond(ctx context.Context) error {
+	var voters []raft.ServerID
+	for _, s := range m.servers {
+		if s.Suffrage == raft.Voter {
+			voters = append(voters, s.ID)
+		}
+	}
+	alive := m.responding(ctx, voters...)
+	if len(alive) <= len(voters)/2 { // this node may be the one that is partitioned
+		return fmt.Errorf("no quorum responds to the leader: %w", lease.ErrUnavailable)
+	}
+	for _, id := range voters {
+		if name := peer.NodeName(string(id)); !slices.Contains(alive, name) {
+			return m.notYet("voter %s does not respond to the leader: start it, or remove it first (leasenode member remove %s)",
+				name, name)
+		}
+	}
+	return nil
 }
 
 // addLearner checks that the cluster can take p, and commits a configuration with p as a learner.

@@ -247,3 +247,48 @@ func TestMemberChangeIsNotDoneWhileItsOppositeCommits(t *testing.T) {
 		require.NoError(t, demotion.Error())
 	})
 }
+
+// A new voter would raise the quorum, in which a lost voter still counts.
+func TestMemberAddIsRejectedWhileAVoterIsDown(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		directory := &joining{reach: func() error { return nil }}
+		c := openClusterWith(t, 5, func(cfg *raftnet.Config) { cfg.Members = directory })
+		defer c.close()
+		leader := c.leader()
+		change := func(action lease.MemberAction, id string) error {
+			return leader.ChangeMember(t.Context(), lease.MemberChange{Action: action, ID: id})
+		}
+		pending := func(id string) {
+			directory.spoil = func(n *peer.PendingNode) {
+				if n.ID == "n0" {
+					n.ID, n.PeerAddr = id, id
+				} else {
+					n.ID = "unrelated"
+				}
+			}
+		}
+		lost := c.others(leader)[:2]
+		c.isolate(lost[0])
+		c.isolate(lost[1])
+		first, second := string(lost[0].id), string(lost[1].id)
+
+		pending("new")
+		err := change(lease.MemberAdd, "new")
+		require.ErrorAs(t, err, new(*lease.MemberError))
+		require.Len(t, leader.Members(), 5)
+
+		pending(first)
+		require.NoError(t, change(lease.MemberReplace, first), "with two voters lost")
+		require.NoError(t, change(lease.MemberAdd, first), "a retry for a learner")
+
+		pending("new")
+		require.ErrorContains(t, change(lease.MemberAdd, "new"), "leasenode member remove "+second)
+		require.NoError(t, change(lease.MemberRemove, second))
+		require.NoError(t, change(lease.MemberAdd, "new"), "with only a learner down")
+
+		// A partitioned leader must not advise the removal of a healthy voter.
+		pending("another")
+		c.isolate(leader)
+		require.ErrorIs(t, change(lease.MemberAdd, "another"), lease.ErrUnavailable)
+	})
+}

@@ -59,7 +59,7 @@ func TestReplacedNodesDoNotVoteForTheirNames(t *testing.T) {
 		s.changeMember(lease.MemberRemove, n4, healthy...)
 		s.waitUntil("the removed node exits", func() bool { return s.machines[n4].running() == nil })
 		_ = s.Start(n4)
-		s.changeMember(lease.MemberAdd, n4, healthy...)
+		s.changeMember(lease.MemberReplace, n4, healthy...) // MemberAdd is rejected while n5 is partitioned
 		s.awaitJoined(n4)
 
 		// Connect n5 to the replacements only. Its cut links to n1 and n2 still hold the entries that it

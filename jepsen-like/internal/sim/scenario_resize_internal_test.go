@@ -158,7 +158,7 @@ func TestVoterElectsUnknownMember(t *testing.T) {
 				s.addLearners(known...)
 				s.awaitEpoch(n1, "k", s.grantNTimes("k", 1))
 				_ = s.Kill(n1)
-				s.changeMember(lease.MemberAdd, n4)
+				s.changeMember(lease.MemberReplace, n4) // MemberAdd is rejected while n1 is down
 				s.changeMember(lease.MemberPromote, n4)
 				s.changeMember(lease.MemberRemove, n2)
 				latest := s.grantNTimes("k", 1)

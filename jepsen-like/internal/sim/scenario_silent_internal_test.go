@@ -58,7 +58,7 @@ func TestSilentMemberDoesNotDelayReplacement(t *testing.T) {
 		s.wipe(lost)
 		_ = s.Start(lost)
 		within(time.Second, "the join request", func() bool { return len(backend.Pending()) > 0 })
-		s.changeMember(lease.MemberAdd, lost, apiAddr(leader))
+		s.changeMember(lease.MemberReplace, lost, apiAddr(leader))
 		within(2*time.Second, "the start of raft", func() bool { return s.machines[lost].backend() != nil })
 	})
 }

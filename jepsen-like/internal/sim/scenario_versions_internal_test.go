@@ -78,7 +78,7 @@ func TestAddMemberRejectsOlderBinary(t *testing.T) {
 			oldBinary(m)
 		})
 		s.restart(n4, oldBinary)
-		s.checkRejected(lease.MemberAdd, n4, "upgrade its binary")
+		s.checkRejected(lease.MemberReplace, n4, "upgrade its binary") // MemberAdd is rejected while n3 is down
 		s.checkRejected(lease.MemberReplace, n3, "upgrade its binary")
 		s.checkVoters("n1", "n2", "n3")
 		s.restart(n3, newBinary)
