@@ -42,8 +42,8 @@ type Option func(*conns)
 // forward requests to the leader.
 func WithFixedEndpoints() Option { return func(c *conns) { c.endpointsOnly = true } }
 
-// WithFailFast makes a call fail with [lease.ErrUnavailable] as soon as every endpoint has refused or
-// closed the connection, is not a gRPC port, or has a node that is not initialized. It suits interactive
+// WithFailFast makes a call fail with [lease.ErrUnavailable] as soon as every endpoint refuses connections,
+// keeps closing them, is not a gRPC port, or has a node that is not initialized. It suits interactive
 // tools. Once the cluster has served a call, the client retries as usual.
 func WithFailFast() Option { return func(c *conns) { c.failFast.Store(true) } }
 

@@ -2,21 +2,27 @@ package client_test
 
 import (
 	"context"
+	"io"
+	"math"
 	"net"
 	"os"
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc/test/bufconn"
 
+	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
 // The dialer receives endpoints and leader hints verbatim, without name resolution.
@@ -83,3 +89,38 @@ func TestRenewedCertificateFromAnotherCAIsAccepted(t *testing.T) {
 		wantLogged(t, &log, 1, `msg="TLS reload failed"`)
 	})
 }
+
+// A load balancer closes a connection if the node that it has chosen is down. A node that requires TLS closes them all.
+func TestFailFastRetriesClosedConnections(t *testing.T) {
+	get := func(t *testing.T, endpoints []string, closes int64) error {
+		listener := bufconn.Listen(1 << 16)
+		serveNode(t, listener, &backend{id: "a", addr: endpoints[0], store: leasetest.NewMemory(holder.NewClock())})
+		var dials atomic.Int64
+		dial := func(ctx context.Context, _ string) (net.Conn, error) {
+			if dials.Add(1) > closes {
+				return listener.DialContext(ctx)
+			}
+			conn, _ := net.Pipe()
+			return closedByPeer{conn}, nil
+		}
+		c, err := client.Dial(endpoints, client.WithFailFast(), client.WithDialer(dial))
+		require.NoError(t, err)
+		defer func() { _ = c.Close() }()
+		began := time.Now()
+		_, err = c.Get(timeoutContext(t, time.Minute), lease.GetRequest{Key: "k"})
+		require.Less(t, time.Since(began), time.Second)
+		return err
+	}
+	bubble.Test(t, func(t *testing.T) {
+		require.NoError(t, get(t, []string{"balancer:1"}, 5))
+		for _, endpoints := range [][]string{{"a:1"}, {"a:1", "b:1", "c:1", "d:1", "e:1"}} {
+			require.ErrorContains(t, get(t, endpoints, math.MaxInt64), "may require TLS")
+		}
+	})
+}
+
+// closedByPeer is a connection whose peer closes it without a response.
+type closedByPeer struct{ net.Conn }
+
+func (closedByPeer) Read([]byte) (int, error)    { return 0, io.EOF }
+func (closedByPeer) Write(b []byte) (int, error) { return len(b), nil }

@@ -10,6 +10,11 @@ import (
 // A call can fail at several nodes before it gives up. This file chooses which of those errors it returns, and
 // recognizes when further attempts are pointless. grpcErr is always an attempt's error as gRPC returned it.
 
+// minAttemptsIfClosed is how many attempts must fail before an address that closes connections counts as a dead end. A
+// node that requires TLS closes them all, but a load balancer only those for a node that is down. If that is one node
+// of three, 1 call in 59,000 fails this often. The backoff for these attempts is less than half a second.
+const minAttemptsIfClosed = 10
+
 // lastError keeps the most useful error of a call's attempts, and among equally useful errors the latest. From most to
 // least useful, they are:
 //
@@ -20,11 +25,15 @@ type lastError struct {
 	err        error
 	fromServer bool
 	deadEnds   []string // addresses that are not worth a retry
+	attempts   int      // that have failed
+	sawClose   bool     // an address has closed a connection without a response
 }
 
 // noteIfDeadEnd records whether grpcErr shows that addr is not worth a retry. That is so if the node at addr belongs to
 // another cluster. With [WithFailFast], it is also so if no cluster runs at addr.
 func (t *lastError) noteIfDeadEnd(c *conns, addr string, grpcErr error) {
+	t.attempts++
+	t.sawClose = t.sawClose || (c.failFast.Load() && wire.IsClosedByPeer(grpcErr))
 	t.deadEnds = slices.DeleteFunc(t.deadEnds, func(a string) bool { return a == addr })
 	if wrongCluster(grpcErr) != nil || (c.failFast.Load() && wire.IsNoCluster(grpcErr)) {
 		t.deadEnds = append(t.deadEnds, addr)
@@ -33,6 +42,9 @@ func (t *lastError) noteIfDeadEnd(c *conns, addr string, grpcErr error) {
 
 // onlyDeadEnds reports whether no address of c is worth a retry.
 func (t *lastError) onlyDeadEnds(c *conns) bool {
+	if t.sawClose && t.attempts < minAttemptsIfClosed {
+		return false
+	}
 	for _, addr := range c.addresses() {
 		if !slices.Contains(t.deadEnds, addr) {
 			return false

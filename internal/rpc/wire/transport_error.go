@@ -31,7 +31,10 @@ const http1Sign = "looked like an HTTP/1.1 header"
 // noClusterSign matches gRPC's errors for an endpoint that refuses connections, closes them before it has responded,
 // or speaks HTTP/1. A slow endpoint must not match.
 var noClusterSign = regexp.MustCompile(`connection refused|actively refused|` + http1Sign +
-	`|reading server preface: .*(EOF|connection reset|remote error: tls)`)
+	`|reading server preface: .*remote error: tls|` + closedSign.String())
+
+// closedSign matches gRPC's errors for an endpoint that closes a connection without giving a reason.
+var closedSign = regexp.MustCompile(`reading server preface: .*(EOF|connection reset)`)
 
 // IsNoCluster reports whether the error of a gRPC call shows that no usable cluster runs at the address: it refuses
 // connections, closes them without a response, is not a gRPC port, or has a node that is not initialized.
@@ -42,6 +45,13 @@ func IsNoCluster(err error) bool {
 		return errors.Is(err, ErrUninitialized)
 	}
 	return noClusterSign.MatchString(errors.Join(transport.causes...).Error())
+}
+
+// IsClosedByPeer reports whether the error of a gRPC call shows that the endpoint has closed the connection before any
+// response.
+func IsClosedByPeer(err error) bool {
+	transport, ok := errors.AsType[*transportError](FromCall(err, Reads))
+	return ok && closedSign.MatchString(errors.Join(transport.causes...).Error())
 }
 
 // transportText returns the text of a transportError. meaning is [lease.ErrUnavailable] or
