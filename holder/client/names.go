@@ -17,21 +17,25 @@ const lookupTimeout = 100 * time.Millisecond
 // replaced by a new one. So all connections of a client share this cache as a fallback. It is safe for concurrent use.
 type nameCache struct {
 	resolver.Builder
-	last sync.Map // from name:port to resolver.State
+	system *net.Resolver // for refresh
+	last   sync.Map      // from name:port to resolver.State
 }
 
-func newNameCache() *nameCache { return &nameCache{Builder: resolver.Get("dns")} }
+func newNameCache() *nameCache {
+	return &nameCache{Builder: resolver.Get("dns"), system: net.DefaultResolver}
+}
 
 // refresh looks up addr, and remembers the result if there is one.
 func (n *nameCache) refresh(ctx context.Context, addr string) {
 	host, port, _ := net.SplitHostPort(addr) // the lookup fails if it is malformed
-	ips, err := net.DefaultResolver.LookupHost(ctx, host)
+	// Unlike LookupHost, this returns as soon as ctx is canceled.
+	ips, err := n.system.LookupIPAddr(ctx, host)
 	if err != nil {
 		return
 	}
 	var state resolver.State
 	for _, ip := range ips {
-		state.Addresses = append(state.Addresses, resolver.Address{Addr: net.JoinHostPort(ip, port)})
+		state.Addresses = append(state.Addresses, resolver.Address{Addr: net.JoinHostPort(ip.String(), port)})
 	}
 	n.last.Store(addr, state)
 }
@@ -89,7 +93,9 @@ func (r *cachedResolver) fallBack() {
 	}
 }
 
+// Close does not wait for the DNS resolver, which cannot interrupt a query, and would block until that times out. A
+// closed connection ignores the result.
 func (r *cachedResolver) Close() {
 	r.timer.Stop()
-	r.Resolver.Close()
+	go r.Resolver.Close()
 }

@@ -1,16 +1,21 @@
 package client
 
 import (
+	"context"
 	"errors"
+	"net"
 	"net/http"
 	"net/url"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/resolver"
 	"google.golang.org/grpc/resolver/manual"
 
+	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -56,5 +61,36 @@ func TestConnectionErrorNamesProxyWithoutPassword(t *testing.T) {
 	got := r.explain(c, "n1:7201", errors.New("403 Forbidden")).Error()
 	if !strings.Contains(got, "squid:3128") || !strings.Contains(got, "NO_PROXY") || strings.Contains(got, "secret") {
 		t.Errorf("explain = %q, want the proxy and NO_PROXY, and no password", got)
+	}
+}
+
+// A command closes its client before it exits, so it would be as slow as the lookup of an endpoint that it did not need.
+func TestCloseDoesNotWaitForSilentDNS(t *testing.T) {
+	silence := make(chan struct{})
+	defer close(silence)
+	dns := manual.NewBuilderWithScheme("dns")
+	dns.CloseCallback = func() { <-silence }
+	names := &nameCache{Builder: dns, system: &net.Resolver{
+		PreferGo: true,
+		Dial: func(context.Context, string, string) (net.Conn, error) {
+			<-silence
+			return nil, net.ErrClosed
+		},
+	}}
+	r, err := names.Build(resolver.Target{}, addressRecorder{}, resolver.BuildOptions{})
+	require.NoError(t, err)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+
+	for what, call := range map[string]func(){
+		"the lookup returns": func() { names.refresh(ctx, "silent.example:1") },
+		"Close returns":      r.Close,
+	} {
+		var returned atomic.Bool
+		go func() {
+			call()
+			returned.Store(true)
+		}()
+		polltest.Eventually(t, 10*time.Second, what, returned.Load)
 	}
 }
