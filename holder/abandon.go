@@ -137,7 +137,7 @@ func (h *Holder) retryTransient(ctx context.Context, call func(context.Context) 
 		delay := protocol.RetryAfter(err)
 		code := lease.CodeOf(err)
 		transient := delay > 0 || code == lease.CodeUnavailable || code == lease.CodeOutcomeUnknown
-		if !transient {
+		if !transient || errors.Is(err, retry.ErrClientClosed) {
 			return err
 		}
 

@@ -53,7 +53,7 @@ func backupFailure(addr string, grpcErr error) backupResult {
 
 func (r backupResult) canTryAnotherNode() bool {
 	busy := lease.CodeOf(r.err) == lease.CodeExhausted // with another backup
-	return !r.started && !errors.Is(r.err, errClientClosed) && (busy || errors.Is(r.err, lease.ErrUnavailable))
+	return !r.started && !errors.Is(r.err, retry.ErrClientClosed) && (busy || errors.Is(r.err, lease.ErrUnavailable))
 }
 
 // backupFrom writes the backup of the node at addr to w.

@@ -57,9 +57,6 @@ type conns struct {
 	links   map[*link]struct{} // all links that are not closed
 }
 
-// errClientClosed is the error of calls after Close.
-var errClientClosed = fmt.Errorf("the client is closed: %w", lease.ErrUnavailable)
-
 func newConns(endpoints []string, options []Option) (*conns, error) {
 	c := &conns{
 		endpoints: endpoints,

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
@@ -259,4 +260,39 @@ func TestRunCanceledWhileWaitingReportsCauseOnce(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A closed client never works again, so nothing that a caller waits for may retry it.
+func TestHolderFailsImmediatelyOnClosedClient(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		_, c := startInBubble(t, 1, leasetest.NewMemory(holder.NewClock()))
+		h, err := holder.New(c, holder.Config{Owner: "o", TTL: ttl})
+		require.NoError(t, err)
+		defer h.Close()
+		replica, err := ondemand.New(c, ondemand.Config[int]{Service: "s", Address: "a:1", Holder: holder.Config{Owner: "r", TTL: ttl}})
+		require.NoError(t, err)
+		defer func() { _ = replica.Shutdown(t.Context()) }()
+		ctx := timeoutContext(t, time.Minute)
+		held, err := h.Acquire(ctx, "held")
+		require.NoError(t, err)
+		_, err = h.Acquire(ctx, "held until the shutdown")
+		require.NoError(t, err)
+		require.NoError(t, c.Close())
+
+		began := time.Now()
+		check := func(call string, err error) {
+			require.ErrorIs(t, err, lease.ErrUnavailable, call)
+			require.Zero(t, time.Since(began), call)
+		}
+		_, err = h.Acquire(ctx, "k")
+		check("Acquire", err)
+		_, err = h.Await(ctx, "k")
+		check("Await", err)
+		check("Run", h.Run(ctx, "k", func(context.Context, *holder.Lease) error { return nil }))
+		_, err = replica.Resolve(ctx, "k")
+		check("Resolve", err)
+		check("Renew", held.Renew(ctx))
+		check("Release", held.Release(ctx))
+		check("Shutdown", h.Shutdown(ctx))
+	})
 }

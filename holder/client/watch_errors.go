@@ -58,7 +58,7 @@ func (w *watch) handleFailure(ctx context.Context, f streamFailure) (finalErr er
 	w.failures.count++
 	w.failures.noteError(ctx, f)
 	w.conns.noteAttempt(ctx, f.addr, f.grpcErr) // for the outage log
-	if errors.Is(f.grpcErr, errClientClosed) {
+	if errors.Is(f.grpcErr, retry.ErrClientClosed) {
 		return retry.GiveUp(ctx, w.failures.mostUseful(), nil)
 	}
 

@@ -14,6 +14,9 @@ import (
 // Two errors must never be confused. [lease.ErrUnavailable] guarantees that the request was not applied,
 // whereas [lease.ErrOutcomeUnknown] says that it may have been.
 
+// ErrClientClosed is the error of a client's calls after its Close. No retry can succeed.
+var ErrClientClosed = fmt.Errorf("the client is closed: %w", lease.ErrUnavailable)
+
 // Unserved reports whether err means that no node responded, or that the node could not serve the
 // request.
 func Unserved(err error) bool {
@@ -27,7 +30,9 @@ func Unserved(err error) bool {
 
 // Possible reports whether a retry after err can succeed. An error without a code is not a decision of the
 // cluster, so it counts as transient.
-func Possible(err error) bool { return Unserved(err) || lease.CodeOf(err) == "" }
+func Possible(err error) bool {
+	return !errors.Is(err, ErrClientClosed) && (Unserved(err) || lease.CodeOf(err) == "")
+}
 
 // AttemptError is the error of an attempt at a node.
 type AttemptError struct {
