@@ -137,7 +137,7 @@ func databases() []Mutant {
 		{
 			Name:    "database-deleted-without-an-audit",
 			Rule:    "an owner repairs the store before it deletes its local files",
-			Edits:   []Edit{{File: tenantdb + "/vanished.go", Old: "l.lacks(d.chain)", New: "l.lacks(nil)"}},
+			Edits:   []Edit{{File: tenantdb + "/vanished.go", Old: "return l.lacks(chain)", New: "return nil"}},
 			Package: "./" + tenantdb,
 			Test:    "TestCloseStoresVanishedFilesAgain",
 		},
@@ -147,6 +147,13 @@ func databases() []Mutant {
 			Edits:   []Edit{{File: tenantdb + "/vanished.go", Old: "_ = d.lease.Renew(ctx)", New: "_ = ctx"}},
 			Package: "./" + tenantdb,
 			Test:    "TestFormerOwnerRepairsAndKeepsNothing",
+		},
+		{
+			Name:    "database-repaired-after-erasure",
+			Rule:    "erased files are not uploaded again, even if the lease has not heard of the erasure",
+			Edits:   []Edit{{File: tenantdb + "/vanished.go", Old: " && oldest.After(d.manager.floor(d.lease.Key()))", New: ""}},
+			Package: "./" + tenantdb,
+			Test:    "TestOwnerRepairsNothingBelowTheWatchedFloor",
 		},
 		{
 			Name:    "database-recreated-from-cache",

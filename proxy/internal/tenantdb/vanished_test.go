@@ -5,13 +5,20 @@ package tenantdb
 import (
 	"context"
 	"fmt"
+	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
+	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
 
@@ -84,6 +91,39 @@ func TestOwnerRepairsNothingThatItHasForgotten(t *testing.T) {
 	require.Empty(t, r.keptNotes())
 }
 
+// Somebody else has forgotten the owner's epoch, and only the watch has told the owner.
+func TestOwnerRepairsNothingBelowTheWatchedFloor(t *testing.T) {
+	r := newService(t).replica()
+	cluster := leasetest.NewFaulty(r.service.cluster)
+	h, err := holder.New(cluster, holder.Config{TTL: time.Hour})
+	require.NoError(t, err)
+	defer h.Close()
+	held, err := h.Acquire(t.Context(), acme)
+	require.NoError(t, err)
+	d, err := r.Open(t.Context(), held)
+	require.NoError(t, err)
+	owner{d, connect(t, d.Path())}.write("a")
+
+	cluster.FailAll(leasetest.Renew, leasetest.Fault{Err: lease.ErrUnavailable})
+	_, err = cluster.Forget(t.Context(), lease.ForgetRequest{Key: acme, Owner: held.Owner(), Epoch: held.Epoch()})
+	require.NoError(t, err)
+	r.await("it is erased", func() bool { paths, _ := r.files(""); return len(paths) == 0 })
+	require.NoError(t, r.Close())
+	require.NotContains(t, r.log.String(), "has vanished")
+}
+
+func TestStartRetriesARepairFromTheCache(t *testing.T) {
+	r, store := newService(t).withImpairedStore()
+	o := r.start(acme).grow(largeBytes).write("a")
+	o.stop()
+	require.NoError(t, os.Remove(r.dir+"/"+o.tenant.fileName(o.chain[0])))
+	store.readOnly.Store(true)
+	require.ErrorIs(t, r.startError(acme), fs.ErrPermission)
+	store.readOnly.Store(false)
+	require.Equal(t, "a", r.start(acme).notes())
+	require.Empty(t, r.keptNotes())
+}
+
 func TestCloseKeepsADatabaseOnlyIfALossCannotBeRepaired(t *testing.T) {
 	expire := func(r *replica) { // as a lifecycle rule does
 		paths, _ := r.files(pages)
@@ -113,39 +153,47 @@ func TestCloseKeepsADatabaseOnlyIfALossCannotBeRepaired(t *testing.T) {
 	}
 }
 
-// silentLister lists nothing while silent is set, and counts those listings.
-type silentLister struct {
+// impairedStore lists nothing while silent is set, and stores nothing while readOnly is.
+type impairedStore struct {
 	objects.Store
-	silent  atomic.Bool
-	waiting atomic.Int64
+	silent, readOnly atomic.Bool
+	listings         sync.WaitGroup // a silent listing waits for these, even past its context
 }
 
-func (s *silentLister) List(ctx context.Context, dir string, visit func(objects.Object)) error {
+func (s *service) withImpairedStore() (*replica, *impairedStore) {
+	store := new(impairedStore)
+	return s.replica(func(c *Config) {
+		store.Store = c.Store.objects.Store
+		c.Store.objects.Store = store
+	}), store
+}
+
+func (s *impairedStore) List(ctx context.Context, dir string, visit func(objects.Object)) error {
 	if !s.silent.Load() {
 		return s.Store.List(ctx, dir, visit)
 	}
-	s.waiting.Add(1)
-	defer s.waiting.Add(-1)
+	s.listings.Done()
+	s.listings.Wait()
 	<-ctx.Done()
 	return ctx.Err()
 }
 
-// If they waited in groups, a drain of thousands would take minutes.
-func TestClosingTenantsGiveUpOnASilentStoreTogether(t *testing.T) {
-	lister := new(silentLister)
-	r := newService(t).replica(func(c *Config) {
-		lister.Store = c.Store.objects.Store
-		c.Store.objects.Store = lister
-	})
-	const tenants = maxTransitions + 1
-	for i := range tenants {
-		r.start(fmt.Sprint("notes/", i)).write("a")
+func (s *impairedStore) Put(ctx context.Context, name string, content *io.SectionReader) error {
+	if s.readOnly.Load() {
+		return fs.ErrPermission
 	}
-	lister.silent.Store(true)
-	closed := make(chan error, 1)
-	go func() { closed <- r.Close() }()
-	r.await("all are listing", func() bool { return lister.waiting.Load() >= tenants })
-	require.NoError(t, <-closed)
+	return s.Store.Put(ctx, name, content)
+}
+
+// If they waited in groups, a drain of thousands would take minutes, and this test would hang.
+func TestClosingTenantsGiveUpOnASilentStoreTogether(t *testing.T) {
+	r, store := newService(t).withImpairedStore()
+	for i := range maxTransitions + 1 {
+		r.start(fmt.Sprint("notes/", i)).write("a")
+		store.listings.Add(1)
+	}
+	store.silent.Store(true)
+	require.NoError(t, r.Close())
 	require.Empty(t, r.keptNotes())
 }
 
