@@ -21,7 +21,8 @@ const (
 		"and room for everything that a start or a migration writes"
 	hintUnread = "if it cannot open its database, check that it runs as the proxy's user, " +
 		"and uses $LEASENODE_DATABASE or the path of --sqlite-link"
-	hintNew = `the database is new; if the application needs an existing one, run "leasenode database import"`
+	hintNew = `the database is new, and must stay in WAL mode; ` +
+		`if the application needs an existing one, run "leasenode database import"`
 )
 
 // LacksSpace reports whether a database has failed, or cannot be opened, because of a full disk.
