@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -300,8 +301,30 @@ func TestExecMakesTheLeaderLogNoWarning(t *testing.T) {
 		require.Regexp(t, "^200 ", p.get(p.url+"/get"))
 	}
 	completeStart(1)
+	upgrade, _ := http.NewRequest(http.MethodGet, p.url+"/echo", nil)
+	upgrade.Header = http.Header{"Connection": {"Upgrade"}, "Upgrade": {"websocket"}}
+	stream, err := p.http.Transport.RoundTrip(upgrade)
+	require.NoError(t, err)
+	defer stream.Body.Close()
 	require.Equal(t, exitOK, s.exec("main", "true").code)
 	completeStart(2)
+	require.Contains(t, p.stderr.String(), "cutting the streams")
 	require.Contains(t, p.stderr.String(), "cause=evicted")
 	require.NotContains(t, p.stderr.String(), "[WARN]")
+}
+
+// The evicted owner has the only copy of its last upload.
+func TestExecLetsTheOwnerRepairTheStore(t *testing.T) {
+	s := newNotesService(t)
+	p := s.startProxy("--ttl", "10s")
+	require.Equal(t, "200 a", p.note("a"))
+	require.Equal(t, "200 ab", p.note("b"))
+	files, _ := filepath.Glob(s.store + "/tenants/*/*.ltx")
+	require.NotEmpty(t, files)
+	for _, file := range files {
+		require.NoError(t, os.Remove(file))
+	}
+	result := s.exec("k", "true")
+	require.Equal(t, exitOK, result.code, result.stderr)
+	require.Equal(t, "200 ab", p.note(""))
 }

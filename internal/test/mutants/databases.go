@@ -151,7 +151,7 @@ func databases() []Mutant {
 		{
 			Name:    "database-repaired-after-erasure",
 			Rule:    "erased files are not uploaded again, even if the lease has not heard of the erasure",
-			Edits:   []Edit{{File: tenantdb + "/vanished.go", Old: " && oldest.After(d.manager.floor(d.lease.Key()))", New: ""}},
+			Edits:   []Edit{{File: tenantdb + "/vanished.go", Old: " || !oldest.After(d.manager.floor(d.lease.Key()))", New: ""}},
 			Package: "./" + tenantdb,
 			Test:    "TestOwnerRepairsNothingBelowTheWatchedFloor",
 		},
