@@ -158,7 +158,7 @@ func databases() []Mutant {
 		{
 			Name:    "database-recreated-from-cache",
 			Rule:    "a cached copy, which may be out of date, does not replace an absent tenant",
-			Edits:   []Edit{{File: tenantdb + "/vanished.go", Old: "if l.Head().IsZero() &&", New: "if false &&"}},
+			Edits:   []Edit{{File: tenantdb + "/vanished.go", Old: "if !l.Head().IsZero() {", New: "if true {"}},
 			Package: "./" + tenantdb,
 			Test:    "TestStandbyKeepsTheCopyOfAnAbsentTenantOnlyAtATakeover",
 		},
