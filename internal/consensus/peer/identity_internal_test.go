@@ -81,7 +81,9 @@ func TestIdentityKeepsNewerValues(t *testing.T) {
 		stacks := make([]byte, 1<<20)
 		return strings.Contains(string(stacks[:runtime.Stack(stacks, true)]), "(*Identity).change(")
 	})
+	identity.mu.Lock()
 	identity.Membership.Index = 3
+	identity.mu.Unlock()
 	identity.writing.Unlock()
 	require.NoError(t, <-done)
 	require.EqualValues(t, 3, identity.Current().Index)
