@@ -89,10 +89,9 @@ func (cl *changeLog) logUnfenced(c Change) {
 	}
 }
 
-// logLost does not warn of an eviction, which an operator has requested.
 func (cl *changeLog) logLost(c Change) {
 	level := slog.LevelInfo
-	warn := c.Fence.Cause != lease.CauseEvicted && cl.losses.allow(lossWarnInterval)
+	warn := cl.losses.allow(lossWarnInterval)
 	if warn {
 		level = slog.LevelWarn
 	}
