@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"compress/gzip"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -11,7 +12,10 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cespare/xxhash/v2"
+
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
@@ -36,7 +40,7 @@ func (r *runner) saveBackups(ctx context.Context) {
 		requested := r.cluster.Now()
 		var file bytes.Buffer
 		timed, cancel := context.WithTimeout(ctx, backupTimeout)
-		err := from.Backup(timed, &file)
+		err := downloadBackup(timed, from, &file)
 		cancel()
 		if err != nil {
 			continue // expected during faults
@@ -54,14 +58,50 @@ func (r *runner) saveBackups(ctx context.Context) {
 	}
 }
 
+// downloadBackup writes a node's backup to w, in a version that this binary reads.
+func downloadBackup(ctx context.Context, from *client.Client, w io.Writer) error {
+	var file bytes.Buffer
+	if err := from.Backup(ctx, &file); err != nil {
+		return err
+	}
+	_, err := w.Write(asCurrentVersion(file.Bytes()))
+	return err
+}
+
+// asCurrentVersion relabels a backup of nextVersion, which has the current format. An operator would read it with the
+// upgraded binary, but the simulation upgrades only nodes. A corrupt backup stays corrupt.
+func asCurrentVersion(file []byte) []byte {
+	const versionAt, sumBytes = len("LEASEBAK"), 8
+	content, err := gunzip(file)
+	if err != nil || len(content) <= versionAt+sumBytes || content[versionAt] != nextVersion {
+		return file
+	}
+	body, sum := content[:len(content)-sumBytes], content[len(content)-sumBytes:]
+	if binary.BigEndian.Uint64(sum) != xxhash.Sum64(body) {
+		return file
+	}
+	body[versionAt] = fsm.EntryVersion
+	binary.BigEndian.PutUint64(sum, xxhash.Sum64(body))
+
+	var packed bytes.Buffer
+	packer := gzip.NewWriter(&packed)
+	_, _ = packer.Write(content) // to memory
+	_ = packer.Close()
+	return packed.Bytes()
+}
+
+func gunzip(file []byte) ([]byte, error) {
+	unpacked, err := gzip.NewReader(bytes.NewReader(file))
+	if err != nil {
+		return nil, err
+	}
+	return io.ReadAll(unpacked)
+}
+
 // rejectsCorruption checks that a truncated copy of a backup, and copies with a flipped bit in their
 // content, cannot be read.
 func rejectsCorruption(random *rand.Rand, file []byte) error {
-	unpacked, err := gzip.NewReader(bytes.NewReader(file))
-	if err != nil {
-		return err
-	}
-	content, err := io.ReadAll(unpacked)
+	content, err := gunzip(file)
 	if err != nil {
 		return err
 	}

@@ -27,7 +27,7 @@ func (r *runner) restoreBackup() (err error) {
 	defer cancel()
 	random := newRandom(r.seed, "restore")
 	path := filepath.Join(r.cluster.dir, "backup")
-	download := func(w io.Writer) error { return oneOf(random, r.nodeClients...).Backup(ctx, w) }
+	download := func(w io.Writer) error { return downloadBackup(ctx, oneOf(random, r.nodeClients...), w) }
 	if _, err := backup.Save(path, download); err != nil {
 		return err
 	}

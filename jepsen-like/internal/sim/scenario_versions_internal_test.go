@@ -2,11 +2,13 @@ package sim
 
 import (
 	"context"
+	"io"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/leasenode/leasenode/admin/backup"
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/lease"
@@ -58,6 +60,25 @@ func TestUpgradeWaitsForLearner(t *testing.T) {
 		if version := entryVersion(t, s); version != nextVersion {
 			t.Errorf("entry version %d after the upgrade, want %d", version, nextVersion)
 		}
+	})
+}
+
+// Whether a seed takes a backup after its upgrade depends on timing, so this scenario always does.
+func TestBackupOfUpgradedClusterIsChecked(t *testing.T) {
+	upgraded := func(c *Cluster) {
+		newBinary(c.machines[0])
+		c.machines[0].tuning.VersionDelay = time.Millisecond
+	}
+	runScenario(t, oneNode, upgraded, func(s *scenario) {
+		s.acquireUntilGranted(n1, "k", "o", time.Hour)
+		time.Sleep(5 * time.Second)
+		err := s.call(func(ctx context.Context, c *client.Client) error {
+			summary, err := backup.Verify(io.Discard, func(w io.Writer) error { return downloadBackup(ctx, c, w) })
+			assert.EqualValues(t, 1, summary.Keys)
+			return err
+		})
+		assert.NoError(t, err)
+		assert.EqualValues(t, nextVersion, entryVersion(t, s))
 	})
 }
 
