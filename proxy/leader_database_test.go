@@ -9,12 +9,15 @@ import (
 	"errors"
 	"net/http"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
 // query runs statements on the run's database, and returns the first value of the last one.
@@ -71,6 +74,33 @@ func TestLeaderStartIsStoredTogetherOrNever(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		require.Contains(s, r.log.String(), "ended during its start")
+	})
+}
+
+// Each run of the loop rewrites the database, so that only the exempt versions fit.
+func TestLeaderCrashLoopKeepsTheVersionFromBeforeIt(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		s.config.SQLiteRetention = 48 * time.Hour
+		s.runOnLeader(func(run *leaderRun) error {
+			_, err := run.query("DROP TABLE IF EXISTS large; CREATE TABLE large AS SELECT randomblob(1 << 19); SELECT 1")
+			return err
+		})
+		r := s.start()
+		r.read("main")
+		store := tenantdb.NewStore(r.objects, s.config.Service)
+		request := tenantdb.ExportRequest{Key: s.currentRun().Lease.Key(), Path: filepath.Join(s.tempDir, "before")}
+		before, err := store.Export(s.Context(), request)
+		require.NoError(s, err)
+
+		for range 14 {
+			s.currentRun().crash(errKilled)
+			time.Sleep(time.Second)
+			r.read("main")
+		}
+		time.Sleep(time.Minute)
+		request.Version, request.Path = before.Version, filepath.Join(s.tempDir, "after")
+		_, err = store.Export(s.Context(), request)
+		require.NoError(s, err)
 	})
 }
 

@@ -158,6 +158,7 @@ type impairedStore struct {
 	objects.Store
 	silent, readOnly atomic.Bool
 	listings         sync.WaitGroup // a silent listing waits for these, even past its context
+	limit            atomic.Int64   // the time that a silent listing had left when it began
 }
 
 func (s *service) withImpairedStore() (*replica, *impairedStore) {
@@ -172,6 +173,8 @@ func (s *impairedStore) List(ctx context.Context, dir string, visit func(objects
 	if !s.silent.Load() {
 		return s.Store.List(ctx, dir, visit)
 	}
+	deadline, _ := ctx.Deadline()
+	s.limit.Store(int64(time.Until(deadline)))
 	s.listings.Done()
 	s.listings.Wait()
 	<-ctx.Done()
@@ -194,6 +197,18 @@ func TestClosingTenantsGiveUpOnASilentStoreTogether(t *testing.T) {
 	}
 	store.silent.Store(true)
 	require.NoError(t, r.Close())
+	require.Empty(t, r.keptNotes())
+}
+
+func TestReplicaThatStepsAsideWaitsOnlyBrieflyForASilentStore(t *testing.T) {
+	r, store := newService(t).withImpairedStore()
+	r.start(acme).write("a")
+	store.listings.Add(1)
+	store.silent.Store(true)
+	r.Abandon()
+	require.NoError(t, r.Close())
+	require.NotZero(t, store.limit.Load(), "there was no listing")
+	require.LessOrEqual(t, time.Duration(store.limit.Load()), abandonedAuditTimeout)
 	require.Empty(t, r.keptNotes())
 }
 
