@@ -149,6 +149,13 @@ func databases() []Mutant {
 			Test:    "TestFormerOwnerRepairsAndKeepsNothing",
 		},
 		{
+			Name:    "database-repaired-oldest-first",
+			Rule:    "an interrupted repair does not make an older version the current one",
+			Edits:   []Edit{{File: tenantdb + "/vanished.go", Old: "slices.Backward(files)", New: "files"}},
+			Package: "./" + tenantdb,
+			Test:    "TestRepairThatOutlastsItsLeaseHidesNoWrite",
+		},
+		{
 			Name:    "database-repaired-after-erasure",
 			Rule:    "erased files are not uploaded again, even if the lease has not heard of the erasure",
 			Edits:   []Edit{{File: tenantdb + "/vanished.go", Old: " || !oldest.After(d.manager.floor(d.lease.Key()))", New: ""}},

@@ -4,6 +4,7 @@ package tenantdb
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"io/fs"
@@ -153,10 +154,71 @@ func TestCloseKeepsADatabaseOnlyIfALossCannotBeRepaired(t *testing.T) {
 	}
 }
 
+// The former owner has only read, so no marker of its own names the last version.
+func TestRepairThatOutlastsItsLeaseHidesNoWrite(t *testing.T) {
+	s := newService(t)
+	former := s.replica()
+	former.start(acme).write("a", "b", "c").stop()
+	o := former.start(acme)
+	require.NoError(t, os.RemoveAll(s.dir+"/"+o.tenant.dir))
+	release := former.objects.hold(t)
+	before := former.objects.up.Load()
+	closed := make(chan error)
+	go func() { closed <- o.Close(t.Context()) }()
+	s.await("the repair has begun", func() bool { return former.objects.up.Load() > before })
+
+	held := s.acquire(acme)
+	release()
+	require.NoError(t, <-closed)
+	_, err := s.replica().Open(t.Context(), held)
+	require.ErrorIs(t, err, ErrCorrupt)
+	require.Equal(t, []string{"abc"}, former.keptNotes())
+}
+
+// silentCluster lets each Get time out while silent is set.
+type silentCluster struct {
+	Cluster
+	t      *testing.T
+	silent atomic.Bool
+}
+
+func (c *silentCluster) Get(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
+	if !c.silent.Load() {
+		return c.Cluster.Get(ctx, req)
+	}
+	if ctx.Done() == nil {
+		c.t.Errorf("the request for %s would wait forever", req.Key)
+	}
+	return lease.Result{}, context.DeadlineExceeded
+}
+
+func TestRepairGivesUpOnASilentCluster(t *testing.T) {
+	cluster := &silentCluster{t: t}
+	r := newService(t).replica(func(c *Config) {
+		cluster.Cluster = c.Store.bound.cluster
+		c.Store.bound.cluster = cluster
+	})
+	o := r.start(acme).write("a", "b")
+	require.NoError(t, os.Remove(r.dir+"/"+o.tenant.fileName(o.chain[0])))
+	cluster.silent.Store(true)
+	require.NoError(t, r.Close())
+	require.Equal(t, []string{"ab"}, r.keptNotes())
+}
+
+func TestCloseRetriesItsListing(t *testing.T) {
+	r, store := newService(t).withImpairedStore()
+	o := r.start(acme).write("a", "b")
+	require.NoError(t, os.Remove(r.dir+"/"+o.tenant.fileName(o.chain[0])))
+	store.throttled.Store(true)
+	o.stop()
+	require.Equal(t, "ab", r.service.replica().start(acme).notes())
+}
+
 // impairedStore lists nothing while silent is set, and stores nothing while readOnly is.
 type impairedStore struct {
 	objects.Store
 	silent, readOnly atomic.Bool
+	throttled        atomic.Bool    // the next attempt to list fails
 	listings         sync.WaitGroup // a silent listing waits for these, even past its context
 	limit            atomic.Int64   // the time that a silent listing had left when it began
 }
@@ -171,7 +233,13 @@ func (s *service) withImpairedStore() (*replica, *impairedStore) {
 
 func (s *impairedStore) List(ctx context.Context, dir string, visit func(objects.Object)) error {
 	if !s.silent.Load() {
-		return s.Store.List(ctx, dir, visit)
+		_, err := objects.Retry(ctx, 0, func(ctx context.Context, _ func()) (any, error) {
+			if s.throttled.Swap(false) {
+				return nil, errors.New("503 SlowDown")
+			}
+			return nil, s.Store.List(ctx, dir, visit)
+		})
+		return err
 	}
 	deadline, _ := ctx.Deadline()
 	s.limit.Store(int64(time.Until(deadline)))
