@@ -156,6 +156,13 @@ func databases() []Mutant {
 			Test:    "TestRepairThatOutlastsItsLeaseHidesNoWrite",
 		},
 		{
+			Name:    "database-marked-by-former-owner",
+			Rule:    "a former owner does not mark its version as the last",
+			Edits:   []Edit{{File: tenantdb + "/database.go", Old: "if fenced && (", New: "if false && fenced && ("}},
+			Package: "./" + tenantdb,
+			Test:    "TestFormerOwnerMarksNoFinalVersion",
+		},
+		{
 			Name:    "database-repaired-after-erasure",
 			Rule:    "erased files are not uploaded again, even if the lease has not heard of the erasure",
 			Edits:   []Edit{{File: tenantdb + "/vanished.go", Old: " || !oldest.After(d.manager.floor(d.lease.Key()))", New: ""}},

@@ -82,6 +82,34 @@ func TestFormerOwnerRepairsAndKeepsNothing(t *testing.T) {
 	}
 }
 
+// The marker would be the only object, and so vouch for the former owner's cached copy.
+func TestFormerOwnerMarksNoFinalVersion(t *testing.T) {
+	s := newService(t)
+	former := s.replica()
+	o := former.start(acme).grow(largeBytes).write("a")
+	s.replica().start(acme).write("b").stop()
+	require.NoError(t, os.RemoveAll(s.dir+"/"+o.tenant.dir))
+	require.Error(t, o.lease.Renew(t.Context()))
+	require.NoError(t, o.Close(t.Context()))
+	require.ErrorIs(t, former.startError(acme), ErrCorrupt)
+}
+
+func TestStandbyRepairsATruncatedObjectAtItsTakeover(t *testing.T) {
+	for _, size := range []int64{0, 50, 150} {
+		t.Run(fmt.Sprint(size), func(t *testing.T) {
+			s := newService(t)
+			o := s.replica().start(acme).write("a", "b", "c")
+			o.stop()
+			standby := s.startStandby()
+			require.Greater(t, o.chain[1].Size, size)
+			require.NoError(t, os.Truncate(s.dir+"/"+o.tenant.fileName(o.chain[1]), size))
+			require.ErrorIs(t, standby.refreshCopy(), ErrCorrupt)
+			require.Equal(t, "abc", standby.start(acme).notes())
+			require.Equal(t, "abc", s.replica().start(acme).notes())
+		})
+	}
+}
+
 func TestOwnerRepairsNothingThatItHasForgotten(t *testing.T) {
 	r := newService(t).replica()
 	o := r.start(acme).write("a")
