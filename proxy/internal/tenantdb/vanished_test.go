@@ -296,6 +296,17 @@ func TestClosingTenantsGiveUpOnASilentStoreTogether(t *testing.T) {
 	require.Empty(t, r.keptNotes())
 }
 
+// A call to a file system cannot be canceled. If the stop waited for it, this test would hang.
+func TestCloseGivesUpOnAHungMount(t *testing.T) {
+	r, store := newService(t).withImpairedStore()
+	o := r.start(acme).write("a")
+	store.listings.Add(2) // the second never comes
+	defer store.listings.Done()
+	store.silent.Store(true)
+	o.stop()
+	require.Empty(t, r.keptNotes())
+}
+
 func TestReplicaThatStepsAsideWaitsOnlyBrieflyForASilentStore(t *testing.T) {
 	r, store := newService(t).withImpairedStore()
 	r.start(acme).write("a")
