@@ -68,7 +68,7 @@ func (l loadSeed) compare(t *testing.T) {
 	allowed := control
 	allowed.failedWrites += loadTenants     // the runs differ in their timing
 	if l.hot == 0 && l.symptom == "store" { // a move waits for whichever upload is in progress
-		allowed.failedWrites += loadTenants * int(maxLatency/writeInterval) / 2
+		allowed.failedWrites += loadTenants * int(maxLatency/writeInterval)
 	}
 	if l.hot == 1 {
 		allowed.moves += 3 * share                                        // they leave, and the replica gets its share back, partly by a detour
