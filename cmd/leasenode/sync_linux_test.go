@@ -124,11 +124,13 @@ type tracedFile struct {
 //
 //	71 renameat(AT_FDCWD</tmp>, "/data/a.new", AT_FDCWD</tmp>, "/data/a") = 0
 func replayTrace(t *testing.T, trace string) map[string]*tracedFile {
-	text, err := os.ReadFile(trace)
+	content, err := os.ReadFile(trace)
 	require.NoError(t, err)
+	// If another thread has an event during a call, strace may break the line. With --successful-only, the rest is next.
+	text := strings.ReplaceAll(string(content), " <unfinished ...>\n", "")
 	descriptor, quoted := regexp.MustCompile(`\d<([^>]*)>`), regexp.MustCompile(`"([^"]+)"`)
 	files := map[string]*tracedFile{}
-	for _, call := range regexp.MustCompile(`(?m)^\d+ +(\w+)\((.*)\) += `).FindAllStringSubmatch(string(text), -1) {
+	for _, call := range regexp.MustCompile(`(?m)^\d+ +(\w+)\((.*)\) += `).FindAllStringSubmatch(text, -1) {
 		name, args := call[1], call[2]
 		open, paths := descriptor.FindAllStringSubmatch(args, -1), quoted.FindAllStringSubmatch(args, -1)
 		switch name {
