@@ -23,6 +23,9 @@ type volume struct {
 // volumeBytes is the size of the sparse image.
 const volumeBytes = 8 << 30
 
+// loopControl is the device that allocates loop devices.
+const loopControl = "/dev/loop-control"
+
 // CheckPowerCuts returns why this process cannot cut the power of nodes, or nil.
 func CheckPowerCuts() error {
 	if os.Geteuid() != 0 {
@@ -31,7 +34,11 @@ func CheckPowerCuts() error {
 	if _, err := exec.LookPath("mkfs.ext4"); err != nil {
 		return fmt.Errorf("a power cut needs e2fsprogs: %w", err)
 	}
-	return nil
+	control, err := os.Open(loopControl)
+	if err != nil {
+		return fmt.Errorf("a power cut needs loop devices, which a container has only if it is privileged: %w", err)
+	}
+	return control.Close()
 }
 
 // openVolume creates an empty volume, with a data directory at link.
@@ -65,7 +72,7 @@ func openVolume(link string) (*volume, error) {
 
 // attachLoopDevice returns a device that the kernel detaches when it is closed and unmounted.
 func attachLoopDevice(image *os.File) (*os.File, error) {
-	control, err := os.Open("/dev/loop-control")
+	control, err := os.Open(loopControl)
 	if err != nil {
 		return nil, err
 	}
