@@ -62,7 +62,7 @@ func TestReadmePrintsWhatItShows(t *testing.T) {
 
 	terminal := func(script string, env ...string) *program {
 		shell := launchWith(t, func(cmd *exec.Cmd) {
-			cmd.Env = append(cmd.Env, "TMPDIR="+t.TempDir(), "MAKEFLAGS=", "ARGS=") // not those of "make test"
+			cmd.Env = append(cmd.Env, "TMPDIR="+t.TempDir(), "MAKEFLAGS=", "MAKELEVEL=", "ARGS=") // not those of "make test"
 			cmd.Env = append(cmd.Env, env...)
 			cmd.Path = "/bin/bash"
 			cmd.Args = []string{"bash", "-c", script}
