@@ -26,9 +26,9 @@ func (m *Manager) untilNextAbandon() context.Context {
 	return m.untilAbandon
 }
 
-// unlessAbandoned returns the result of work, or leaves it running if wanted has ended: a call to a file system cannot
-// be canceled.
-func (m *Manager) unlessAbandoned(wanted context.Context, work func() error) error {
+// awaitWork returns the result of work, or leaves it running once wanted has ended and grace has passed: a call to a file
+// system cannot be canceled.
+func (m *Manager) awaitWork(wanted context.Context, grace time.Duration, work func() error) error {
 	result := make(chan error, 1)
 	if !m.goUnlessClosed(func() { result <- work() }) {
 		return work()
@@ -42,7 +42,7 @@ func (m *Manager) unlessAbandoned(wanted context.Context, work func() error) err
 	select {
 	case err := <-result:
 		return err
-	case <-time.After(abandonedCallTime):
+	case <-time.After(grace):
 		return context.Cause(wanted)
 	}
 }

@@ -298,13 +298,20 @@ func TestClosingTenantsGiveUpOnASilentStoreTogether(t *testing.T) {
 
 // A call to a file system cannot be canceled. If the stop waited for it, this test would hang.
 func TestCloseGivesUpOnAHungMount(t *testing.T) {
-	r, store := newService(t).withImpairedStore()
-	o := r.start(acme).write("a")
-	store.listings.Add(2) // the second never comes
-	defer store.listings.Done()
-	store.silent.Store(true)
-	o.stop()
-	require.Empty(t, r.keptNotes())
+	for name, stepsAside := range map[string]bool{"moves": false, "steps aside": true} {
+		t.Run(name, func(t *testing.T) {
+			r, store := newService(t).withImpairedStore()
+			o := r.start(acme).write("a")
+			store.listings.Add(2) // the second never comes
+			defer store.listings.Done()
+			store.silent.Store(true)
+			if stepsAside {
+				r.Abandon()
+			}
+			require.NoError(t, o.Close(t.Context()))
+			require.Empty(t, r.keptNotes())
+		})
+	}
 }
 
 func TestReplicaThatStepsAsideWaitsOnlyBrieflyForASilentStore(t *testing.T) {
