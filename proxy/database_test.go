@@ -5,7 +5,10 @@ package proxy_test
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net/http"
+	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -13,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/lease/leasetest"
+	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
 
 // These scenarios use one key. Apart from their own assertions, simulateNotes checks their histories.
@@ -363,4 +367,79 @@ func TestCrashKeepsACommitThatIsStoredPromptly(t *testing.T) {
 		uploads.release()
 		require.Equal(s, []string{"a", "b"}, (<-read).list)
 	})
+}
+
+func TestCrashReleasesTheKeyDespiteASilentStore(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		owner, next := s.start(), s.start()
+		owner.write("a")
+		defer owner.objects.hold("").release()
+		crashedAt := time.Now()
+		owner.crash(errKilled)
+		synctest.Wait()
+		require.Equal(s, []string{"a"}, next.read(acme))
+		require.Less(s, time.Since(crashedAt), 2*time.Second, "the limit is 1 s")
+	})
+}
+
+// loseUpload deletes the object of an epoch's nth upload from the store.
+func (s *notesService) loseUpload(n int) {
+	s.objects.mu.Lock()
+	defer s.objects.mu.Unlock()
+	before := len(s.objects.objects)
+	maps.DeleteFunc(s.objects.objects, func(name string, _ storedObject) bool {
+		return strings.Contains(name, fmt.Sprintf(".%d-from-", n))
+	})
+	require.Len(s, s.objects.objects, before-1)
+}
+
+// A key with a WebSocket stops only when the application exits. Its database must still close before the release.
+func TestExitOfTheApplicationRepairsTheStore(t *testing.T) {
+	for name, exit := range map[string]func(*notesReplica){
+		"shutdown": func(r *notesReplica) { require.NoError(r.s, r.stop()) },
+		"shutdown with a slow store": func(r *notesReplica) {
+			r.objects.inject("list", func(_ context.Context, call storeCall) error {
+				time.Sleep(1500 * time.Millisecond) // longer than a crash waits
+				call.apply()
+				return nil
+			})
+			require.NoError(r.s, r.stop())
+		},
+		"crash": func(r *notesReplica) {
+			r.crash(errKilled)
+			<-r.exited
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulateNotes(t, func(s *notesService) {
+				owner := s.start()
+				owner.write("a")
+				owner.write("b")
+				_, _ = owner.openSocket("/t/" + acme + "/upgraded")
+				s.loseUpload(2)
+				exit(owner)
+				require.Equal(s, []string{"a", "b"}, s.start().read(acme))
+			})
+		})
+	}
+}
+
+// The marker lets the next owner notice a later loss. A sidecar closes its holder, and releases nothing.
+func TestCrashOfTheApplicationMarksTheLastVersion(t *testing.T) {
+	for name, sidecar := range map[string]bool{"command": false, "sidecar": true} {
+		t.Run(name, func(t *testing.T) {
+			simulateNotes(t, func(s *notesService) {
+				s.sidecar = sidecar
+				owner := s.start()
+				owner.write("a")
+				owner.write("b")
+				owner.crash(errKilled)
+				s.await("the last version is marked", func() bool {
+					return slices.ContainsFunc(s.objects.list("tenants"), func(o objects.Object) bool {
+						return strings.HasSuffix(o.Name, "-at-1.1.2")
+					})
+				})
+			})
+		})
+	}
 }

@@ -163,6 +163,13 @@ func databases() []Mutant {
 			Test:    "TestFormerOwnerMarksNoFinalVersion",
 		},
 		{
+			Name:    "database-closed-after-release",
+			Rule:    "after the application's exit, the databases close before their keys are released",
+			Edits:   []Edit{{File: "proxy/instance.go", Old: "inst.awaitDatabases()", New: ""}},
+			Package: "./proxy",
+			Test:    "TestExitOfTheApplicationRepairsTheStore",
+		},
+		{
 			Name:    "database-repaired-after-erasure",
 			Rule:    "erased files are not uploaded again, even if the lease has not heard of the erasure",
 			Edits:   []Edit{{File: tenantdb + "/vanished.go", Old: " || !oldest.After(d.manager.floor(d.lease.Key()))", New: ""}},

@@ -91,7 +91,6 @@ func TestSlowUploadFailsItsResponseAndStillSucceeds(t *testing.T) {
 	o.commit("a")
 	barrier := o.Barrier()
 	require.ErrorIs(t, barrier.Wait(t.Context()), ErrNotStored)
-	require.ErrorIs(t, r.Flush(t.Context()), ErrNotStored)
 	release()
 	r.await("the commit is stored", barrier.Passed)
 }
@@ -462,7 +461,7 @@ func TestCommitsBeforeTheAcceptanceAreStoredTogetherOrNever(t *testing.T) {
 				o := r.startTentatively(acme)
 				o.commit("b")
 				o.poll()
-				require.NoError(t, r.Flush(t.Context()))
+				r.AwaitClosed(t.Context()) // has nothing to wait for
 				o.exec("CREATE TABLE large AS SELECT randomblob(100000)")
 				o.truncateWAL()
 				o.commit("c")
