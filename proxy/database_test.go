@@ -9,6 +9,8 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -17,6 +19,7 @@ import (
 
 	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
 // These scenarios use one key. Apart from their own assertions, simulateNotes checks their histories.
@@ -379,6 +382,51 @@ func TestCrashReleasesTheKeyDespiteASilentStore(t *testing.T) {
 		synctest.Wait()
 		require.Equal(s, []string{"a"}, next.read(acme))
 		require.Less(s, time.Since(crashedAt), 2*time.Second, "the limit is 1 s")
+	})
+}
+
+// Kubernetes kills a proxy 30 s after SIGTERM by default.
+func TestShutdownWithNothingToUploadDoesNotWaitForASilentStore(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		owner := s.start()
+		owner.write("a")
+		defer owner.objects.hold("put markers").release()
+		began := time.Now()
+		require.NoError(s, owner.stop())
+		require.Less(s, time.Since(began), 30*time.Second)
+	})
+}
+
+// The last request waits for twice as long as a single tenant would.
+func TestShutdownAuditsAndMarksTenantsThatQueueForTheStore(t *testing.T) {
+	const tenants, requestTime = 400, 5 * time.Millisecond
+	if tenantdb.MaxOpen() < tenants*5/4 {
+		t.Skip("the limit on open files is too low")
+	}
+	simulateNotes(t, func(s *notesService) {
+		owner := s.start()
+		var writers sync.WaitGroup
+		for i := range tenants {
+			writers.Go(func() { owner.do(s.Context(), noteRequest{fmt.Sprint("k", i), plain, "a"}) })
+		}
+		writers.Wait()
+
+		connection := make(chan struct{}, 1)
+		var served atomic.Int64
+		queue := func(ctx context.Context, call storeCall) error {
+			connection <- struct{}{}
+			defer func() { <-connection }()
+			if !sleep(ctx, requestTime) {
+				return context.Cause(ctx)
+			}
+			call.apply()
+			served.Add(1)
+			return nil
+		}
+		owner.objects.inject("list data/k", queue)
+		owner.objects.inject("put markers", queue)
+		require.NoError(s, owner.stop())
+		require.GreaterOrEqual(s, served.Load(), int64(2*tenants))
 	})
 }
 
