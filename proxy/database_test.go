@@ -19,7 +19,6 @@ import (
 
 	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
-	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
 // These scenarios use one key. Apart from their own assertions, simulateNotes checks their histories.
@@ -385,44 +384,98 @@ func TestCrashReleasesTheKeyDespiteASilentStore(t *testing.T) {
 	})
 }
 
-// Kubernetes kills a proxy 30 s after SIGTERM by default.
-func TestShutdownWithNothingToUploadDoesNotWaitForASilentStore(t *testing.T) {
+// writeToTenants writes to the keys k0, k1 and so on.
+func (r *notesReplica) writeToTenants(tenants int) {
+	var writers sync.WaitGroup
+	for i := range tenants {
+		writers.Go(func() { r.do(r.s.Context(), noteRequest{fmt.Sprint("k", i), plain, "a"}) })
+	}
+	writers.Wait()
+}
+
+// The wait must not grow with the tenants, or thousands would outlast a service manager's grace period.
+func TestShutdownWithNothingToUploadWaitsOnceForASilentStore(t *testing.T) {
+	const tenants = 100
+	shutdownTime := func(silent ...string) (took time.Duration) {
+		simulateNotes(t, func(s *notesService) {
+			owner := s.start()
+			owner.writeToTenants(tenants)
+			for _, prefix := range silent {
+				defer owner.objects.hold(prefix).release()
+			}
+			began := time.Now()
+			require.NoError(s, owner.stop())
+			took = time.Since(began)
+		})
+		return took
+	}
+	require.InDelta(t, 5, (shutdownTime("put markers", "list data/k") - shutdownTime()).Seconds(), 0.5)
+}
+
+// A call to a file system ignores its context. The keys with WebSockets are released together.
+func TestShutdownReleasesKeysDespiteAMarkerOnAHungMount(t *testing.T) {
 	simulateNotes(t, func(s *notesService) {
-		owner := s.start()
+		owner, next := s.start(), s.start()
 		owner.write("a")
-		defer owner.objects.hold("put markers").release()
-		began := time.Now()
-		require.NoError(s, owner.stop())
-		require.Less(s, time.Since(began), 30*time.Second)
+		_, _ = owner.openSocket("/t/" + acme + "/upgraded")
+		hung := make(chan struct{})
+		defer close(hung)
+		owner.objects.inject("put markers", func(context.Context, storeCall) error {
+			<-hung
+			return context.Canceled
+		})
+		owner.signal()
+		<-owner.running.Done()
+		exitedAt := time.Now()
+		require.Equal(s, []string{"a"}, next.read(acme))
+		require.Less(s, time.Since(exitedAt), 6*time.Second, "the limit is 5 s")
 	})
+}
+
+// The replica steps aside while its tenant waits for the listing.
+func TestShutdownWithoutTheStoreReportsNoLostCommits(t *testing.T) {
+	for lostAfter := time.Duration(0); lostAfter < 8*time.Second; lostAfter += time.Second {
+		simulateNotes(t, func(s *notesService) {
+			s.config.ShutdownDelay = 7 * time.Second
+			owner := s.start()
+			owner.write("a")
+			s.start()
+			owner.signal()
+			time.Sleep(lostAfter)
+			defer owner.objects.hold("").release()
+			<-owner.exited
+			require.NoError(s, owner.err, "the store was lost after %v", lostAfter)
+		})
+	}
+}
+
+// queueFor serves one call at a time, and counts them.
+func queueFor(requestTime time.Duration, served *atomic.Int64) storeFault {
+	connection := make(chan struct{}, 1)
+	return func(ctx context.Context, call storeCall) error {
+		select {
+		case connection <- struct{}{}:
+			defer func() { <-connection }()
+		case <-ctx.Done():
+		}
+		if !sleep(ctx, requestTime) {
+			return context.Cause(ctx)
+		}
+		call.apply()
+		served.Add(1)
+		return nil
+	}
 }
 
 // The last request waits for twice as long as a single tenant would.
 func TestShutdownAuditsAndMarksTenantsThatQueueForTheStore(t *testing.T) {
-	const tenants, requestTime = 400, 5 * time.Millisecond
-	if tenantdb.MaxOpen() < tenants*5/4 {
-		t.Skip("the limit on open files is too low")
-	}
+	const tenants, requestTime = 20, 250 * time.Millisecond
 	simulateNotes(t, func(s *notesService) {
 		owner := s.start()
-		var writers sync.WaitGroup
-		for i := range tenants {
-			writers.Go(func() { owner.do(s.Context(), noteRequest{fmt.Sprint("k", i), plain, "a"}) })
-		}
-		writers.Wait()
+		owner.writeToTenants(tenants)
 
-		connection := make(chan struct{}, 1)
 		var served atomic.Int64
-		queue := func(ctx context.Context, call storeCall) error {
-			connection <- struct{}{}
-			defer func() { <-connection }()
-			if !sleep(ctx, requestTime) {
-				return context.Cause(ctx)
-			}
-			call.apply()
-			served.Add(1)
-			return nil
-		}
+		queue := queueFor(requestTime, &served)
 		owner.objects.inject("list data/k", queue)
 		owner.objects.inject("put markers", queue)
 		require.NoError(s, owner.stop())
@@ -446,8 +499,24 @@ func TestExitOfTheApplicationRepairsTheStore(t *testing.T) {
 	for name, exit := range map[string]func(*notesReplica){
 		"shutdown": func(r *notesReplica) { require.NoError(r.s, r.stop()) },
 		"shutdown with a slow store": func(r *notesReplica) {
-			r.objects.inject("list", func(_ context.Context, call storeCall) error {
-				time.Sleep(1500 * time.Millisecond) // longer than a crash waits
+			r.objects.inject("list", func(ctx context.Context, call storeCall) error {
+				if !sleep(ctx, 4*time.Second) { // longer than a crash waits
+					return context.Cause(ctx)
+				}
+				call.apply()
+				return nil
+			})
+			require.NoError(r.s, r.stop())
+		},
+		"shutdown with a dead connection": func(r *notesReplica) {
+			var attempts atomic.Int64
+			r.objects.inject("list data/"+acme, func(ctx context.Context, call storeCall) error {
+				if attempts.Add(1) == 1 {
+					<-ctx.Done()
+				}
+				if !sleep(ctx, 100*time.Millisecond) {
+					return context.Cause(ctx)
+				}
 				call.apply()
 				return nil
 			})
@@ -490,4 +559,20 @@ func TestCrashOfTheApplicationMarksTheLastVersion(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Other tenants keep stopping, and the store responds to them.
+func TestStopGivesUpOnItsOwnListingAtTheTimeout(t *testing.T) {
+	const tenants, requestTime = 20, time.Second
+	simulateNotes(t, func(s *notesService) {
+		s.config.SQLiteTimeout = 8 * time.Second
+		owner := s.start()
+		owner.write("a")
+		owner.writeToTenants(tenants)
+		owner.objects.inject("list data/k", queueFor(requestTime, new(atomic.Int64)))
+		defer owner.objects.hold("list data/" + acme).release()
+		began := time.Now()
+		require.NoError(s, owner.stop())
+		require.Less(s, time.Since(began), tenants*requestTime)
+	})
 }

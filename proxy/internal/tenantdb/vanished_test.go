@@ -248,7 +248,6 @@ type impairedStore struct {
 	silent, readOnly atomic.Bool
 	throttled        atomic.Bool    // the next attempt to list fails
 	listings         sync.WaitGroup // a silent listing waits for these, even past its context
-	limit            atomic.Int64   // the time that a silent listing had left when it began
 }
 
 func (s *service) withImpairedStore() (*replica, *impairedStore) {
@@ -269,8 +268,6 @@ func (s *impairedStore) List(ctx context.Context, dir string, visit func(objects
 		})
 		return err
 	}
-	deadline, _ := ctx.Deadline()
-	s.limit.Store(int64(time.Until(deadline)))
 	s.listings.Done()
 	s.listings.Wait()
 	<-ctx.Done()
@@ -312,18 +309,6 @@ func TestCloseGivesUpOnAHungMount(t *testing.T) {
 			require.Empty(t, r.keptNotes())
 		})
 	}
-}
-
-func TestReplicaThatStepsAsideWaitsOnlyBrieflyForASilentStore(t *testing.T) {
-	r, store := newService(t).withImpairedStore()
-	r.start(acme).write("a")
-	store.listings.Add(1)
-	store.silent.Store(true)
-	r.Abandon()
-	require.NoError(t, r.Close())
-	require.NotZero(t, store.limit.Load(), "there was no listing")
-	require.LessOrEqual(t, time.Duration(store.limit.Load()), abandonedAuditTimeout)
-	require.Empty(t, r.keptNotes())
 }
 
 func TestCloseAuditsWithoutRoomForADirectory(t *testing.T) {
