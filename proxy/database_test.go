@@ -576,3 +576,13 @@ func TestStopGivesUpOnItsOwnListingAtTheTimeout(t *testing.T) {
 		require.Less(s, time.Since(began), tenants*requestTime)
 	})
 }
+
+// With the defaults, even 65,536 descriptors are too few for the capacity.
+func TestGoodStartWithDatabasesLogsNoWarning(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		s.config.MaxKeys = 1 << 30
+		owner := s.start()
+		owner.write("a")
+		require.NotContains(s, owner.log.String(), "WARN")
+	})
+}
