@@ -54,7 +54,8 @@ func TestBackupNeedsAdminPermission(t *testing.T) {
 	wantCode(t, backupError(ctx, n.public), wire.Reads, lease.CodeForbidden)
 }
 
-// A leader that was deposed unnoticed may lack acknowledged writes, so it serves no kind of linearizable read.
+// A leader that was deposed unnoticed may lack acknowledged writes, so it serves no kind of linearizable read. Nor does it
+// query its state before the confirmation: a new leader has its predecessor's last writes only after that.
 func TestDeposedLeaderServesNoRead(t *testing.T) {
 	n := startWith(t, "n1", func(f *fakeNode, node *api.Config) {
 		f.leads = true
@@ -64,6 +65,7 @@ func TestDeposedLeaderServesNoRead(t *testing.T) {
 	ctx := testContext(t)
 	leases := leasepb.NewLeaseServiceClient(n.public)
 	for name, err := range map[string]error{
+		"get":      errOf(leases.Get(ctx, &leasepb.GetRequest{Key: "k"})),
 		"list":     errOf(leases.List(ctx, &leasepb.ListRequest{})),
 		"history":  errOf(leases.History(ctx, &leasepb.HistoryRequest{})),
 		"sessions": errOf(leases.Sessions(ctx, &leasepb.SessionsRequest{})),
@@ -73,6 +75,7 @@ func TestDeposedLeaderServesNoRead(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) { wantCode(t, err, wire.Mutates, lease.CodeUnavailable) })
 	}
+	require.Zero(t, n.queries.Load())
 }
 
 // silentLeader is a connection on which every call is sent, but gets no response.

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -37,7 +38,8 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // Tests set its fields directly, inside locked. By default, every mutation succeeds without changing records. A
 // function field such as propose replaces the method of the same name.
 type fakeNode struct {
-	id string
+	id      string
+	queries atomic.Int64 // the calls whose result a read returns
 
 	mu        sync.Mutex
 	leads     bool
@@ -114,6 +116,7 @@ func (f *fakeNode) Wait(ctx context.Context, poll protocol.Poll) (lease.Result, 
 }
 
 func (f *fakeNode) Waiters(lease.WaitersRequest) (lease.WaitersPage, error) {
+	f.queries.Add(1)
 	return lease.WaitersPage{}, nil
 }
 
@@ -174,7 +177,10 @@ func (f *fakeNode) MissingPeers() []string { return nil }
 
 func (f *fakeNode) Pending() []api.PendingNode { return nil }
 
-func (f *fakeNode) Settings() map[string]uint64 { return nil }
+func (f *fakeNode) Settings() map[string]uint64 {
+	f.queries.Add(1)
+	return nil
+}
 
 func (f *fakeNode) ChangeSettings(context.Context, map[string]uint64) (map[string]uint64, error) {
 	return nil, nil
@@ -200,6 +206,7 @@ func (f *fakeNode) RestoredFrom(id string) bool { return id == "c-0" }
 func (f *fakeNode) ClusterID() string { return "c-1" }
 
 func (f *fakeNode) Get(key string) (query.View, error) {
+	f.queries.Add(1)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, r := range f.records {
@@ -220,6 +227,7 @@ func (f *fakeNode) DryRun(m protocol.Mutation) (protocol.Outcome, error) {
 }
 
 func (f *fakeNode) List(q query.List) (query.ListView, error) {
+	f.queries.Add(1)
 	f.mu.Lock()
 	if f.afterList != nil {
 		defer f.afterList()
@@ -241,6 +249,7 @@ func (f *fakeNode) List(q query.List) (query.ListView, error) {
 }
 
 func (f *fakeNode) History(q query.History) (query.HistoryView, error) {
+	f.queries.Add(1)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	view := query.HistoryView{Next: q.After}
@@ -265,6 +274,7 @@ func (f *fakeNode) Session(id lease.SessionID) (lease.Session, bool) {
 }
 
 func (f *fakeNode) Sessions(lease.SessionsRequest) (lease.SessionsPage, error) {
+	f.queries.Add(1)
 	return lease.SessionsPage{}, nil
 }
 

@@ -433,6 +433,11 @@ func apiGuards() []Mutant {
 					"s.node.catchUp(ctx); err != nil", "s.node.catchUp(ctx); false",
 				},
 				{
+					"query-precedes-confirmation", "read_consistency.go",
+					"var none V", "var none V; early, seen, failed := find(); " +
+						"find = func() (V, expirables, error) { return early, seen, failed }",
+				},
+				{
 					"settings-read-without-quorum", "members.go",
 					"ConfirmLeadership(ctx); err != nil", "ConfirmLeadership(ctx); false",
 				},
