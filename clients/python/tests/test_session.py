@@ -238,6 +238,17 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
         await attachment.succeed()
         self.assertEqual(c.deadline, attachment.sent + WINDOW)
 
+    async def test_latest_attachment_before_a_detachment_is_ignored_too(self):
+        """The slow batch is the last that was sent before the session reported c."""
+        c = self.add("c")
+        renewal, attachment = await self.expect(SESSION, BATCH)
+        await renewal.succeed("c")
+        await self.expect(BATCH, after=0)
+        await attachment.succeed()
+        renewal, *_ = await self.expect(SESSION, BATCH)
+        await renewal.succeed()
+        self.assertEqual(c.deadline, attachment.sent + WINDOW)
+
     async def test_pages_extend_no_lease_until_the_last(self):
         """Until all three detachments are known, any lease could be among them."""
         renewal = await self.expect(SESSION)
