@@ -291,7 +291,7 @@ class SessionTest(unittest.IsolatedAsyncioTestCase):
     async def test_foreign_acknowledgement_loses_the_session(self):
         """Someone else has acknowledged a detachment, so the holder cannot learn its key."""
         renewal = await self.expect(SESSION)
-        await renewal.succeed(acknowledged=1)
+        await renewal.succeed("b", acknowledged=1)
         _, batch = await self.expect(OPEN, BATCH, after=0)
         self.assertEqual(batch.keys_and_sessions(), [("a", 0), ("b", 0)])
         self.assertEqual(self.a.deadline, self.initial_deadline)

@@ -334,7 +334,7 @@ test('detachment reaches every grant of its key', async (t) => {
 for (const [name, end] of Object.entries({
   'lost session': (_, call) => call.fail(sessionLost),
   'session with a foreign acknowledgement': (_, call) =>
-    call.succeed({ detachments: 2n, acknowledged: 2n }),
+    call.succeed({ detachments: 3n, acknowledged: 2n, detached: ['c'] }),
   'session of a replaced cluster': (s, call) => {
     Object.defineProperty(s.client, 'clusterId', { value: 'restored' });
     return call.succeed();
