@@ -50,6 +50,11 @@ func TestVoteIsWrittenAtomically(t *testing.T) {
 	require.NoError(t, setTerm(s, 8))
 	require.NoError(t, castVote(s, 8, "d"))
 	wantVote(vote{current: 8, term: 8, candidate: "d"})
+
+	// Another vote for the same candidate is a new one.
+	require.NoError(t, setTerm(s, 9))
+	require.NoError(t, castVote(s, 9, "d"))
+	wantVote(vote{current: 9, term: 9, candidate: "d"})
 }
 
 // A missing key is "not found", an empty value is not a number, and keys and values have size limits.

@@ -36,6 +36,14 @@ func storageGuards() []Mutant {
 				{"snapshot-index-decreases", "store.go", "index <= next.snapshotIndex", "index == next.snapshotIndex"},
 				{"metadata-copy-shares-vote", "metadata.go", "maps.Clone(m.stable)", "m.stable"},
 			}),
+		guardsOf(pkg, "TestVoteIsWrittenAtomically",
+			"every vote is stored with its term", []guard{
+				{
+					"repeated-candidate-not-written", "stable.go",
+					"s.pending = nil\n",
+					"s.pending = nil\nif string(s.store.metadata().stable[keyVoteCandidate]) == string(value) { return nil }\n",
+				},
+			}),
 		guardsOf(pkg, "TestSnapshotFailsIfItsIndexIsNotStored",
 			"a snapshot counts only once its index is stored", []guard{
 				{
