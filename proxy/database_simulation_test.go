@@ -49,6 +49,8 @@ const (
 	trailed style = "trailed" // a trailer, after the header has left
 	delayed style = "delayed" // a short body, whose header was sent before the commit
 	refused style = "refused" // the body of a response with an error status
+
+	lingering style = "lingering" // a short body, a second after the commit
 )
 
 func styles() []style { return []style{plain, bodiless, streamed, upgraded} }
@@ -77,6 +79,10 @@ func (a *notesApp) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(status)
 	case plain:
 		fmt.Fprintln(w, a.execute(r))
+	case lingering:
+		notes := a.execute(r)
+		time.Sleep(time.Second)
+		fmt.Fprintln(w, notes)
 	case bodiless:
 		w.Header().Set("Notes", a.execute(r))
 		w.WriteHeader(http.StatusNoContent)

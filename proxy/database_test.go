@@ -84,21 +84,26 @@ func TestGateHoldsWritesAndReadsUntilTheUpload(t *testing.T) {
 	})
 }
 
-// The header of c's response waits for the upload of b. Its body is read meanwhile, and needs the next upload.
-func TestGateHoldsOutputThatWasReadAheadForItsOwnCommits(t *testing.T) {
-	simulateNotes(t, func(s *notesService) {
-		owner := s.inheritor()
-		first := owner.objects.hold("put data/" + acme)
-		b := owner.beginWrite(plain, "b")
-		c := owner.beginWrite(streamed, "c")
-		second := owner.objects.hold("put data/" + acme)
-		first.release()
-		require.True(s, (<-b).succeeded)
-		time.Sleep(time.Second)
-		require.Empty(s, c)
-		second.release()
-		require.True(s, (<-c).succeeded)
-	})
+// c commits during the upload of b, and needs the next one. A streamed response is read ahead while its header waits
+// for b. A lingering one begins only after b is stored.
+func TestGateHoldsAWriteThatCommitsDuringAnotherUpload(t *testing.T) {
+	for _, style := range []style{plain, streamed, lingering} {
+		t.Run(string(style), func(t *testing.T) {
+			simulateNotes(t, func(s *notesService) {
+				owner := s.inheritor()
+				first := owner.objects.hold("put data/" + acme)
+				b := owner.beginWrite(plain, "b")
+				c := owner.beginWrite(style, "c")
+				second := owner.objects.hold("put data/" + acme)
+				first.release()
+				require.True(s, (<-b).succeeded)
+				time.Sleep(2 * time.Second)
+				require.Empty(s, c)
+				second.release()
+				require.True(s, (<-c).succeeded)
+			})
+		})
+	}
 }
 
 // No timer tells the owner that its lease has ended during the upload. Only reading the clock afterward does.

@@ -230,7 +230,17 @@ func gateMutants() []Mutant {
 				Old:  "err: r.rest.err, waitsFor: r.rest.waitsFor}",
 				New:  "err: r.rest.err}",
 			}},
-			Test: "TestGateHoldsOutputThatWasReadAheadForItsOwnCommits",
+			Test: "TestGateHoldsAWriteThatCommitsDuringAnotherUpload",
+		},
+		{
+			Name: "upload-covers-later-commits",
+			Rule: "an upload stores only the commits from before it began",
+			Edits: []Edit{{
+				File: "proxy/internal/tenantdb/upload.go",
+				Old:  "d.storedState = u.state",
+				New:  "d.storedState, _ = d.copy.State()",
+			}},
+			Test: "TestGateHoldsAWriteThatCommitsDuringAnotherUpload",
 		},
 		{
 			Name: "gate-passes-errors",
