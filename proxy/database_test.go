@@ -390,10 +390,10 @@ func TestCrashReleasesTheKeyDespiteASilentStore(t *testing.T) {
 }
 
 // writeToTenants writes to the keys k0, k1 and so on.
-func (r *notesReplica) writeToTenants(tenants int) {
+func (r *notesReplica) writeToTenants(tenants int, note string) {
 	var writers sync.WaitGroup
 	for i := range tenants {
-		writers.Go(func() { r.do(r.s.Context(), noteRequest{fmt.Sprint("k", i), plain, "a"}) })
+		writers.Go(func() { r.do(r.s.Context(), noteRequest{fmt.Sprint("k", i), plain, note}) })
 	}
 	writers.Wait()
 }
@@ -404,7 +404,7 @@ func TestShutdownWithNothingToUploadWaitsOnceForASilentStore(t *testing.T) {
 	shutdownTime := func(silent ...string) (took time.Duration) {
 		simulateNotes(t, func(s *notesService) {
 			owner := s.start()
-			owner.writeToTenants(tenants)
+			owner.writeToTenants(tenants, "a")
 			for _, prefix := range silent {
 				defer owner.objects.hold(prefix).release()
 			}
@@ -477,7 +477,7 @@ func TestShutdownAuditsAndMarksTenantsThatQueueForTheStore(t *testing.T) {
 	const tenants, requestTime = 20, 250 * time.Millisecond
 	simulateNotes(t, func(s *notesService) {
 		owner := s.start()
-		owner.writeToTenants(tenants)
+		owner.writeToTenants(tenants, "a")
 
 		var served atomic.Int64
 		queue := queueFor(requestTime, &served)
@@ -485,6 +485,29 @@ func TestShutdownAuditsAndMarksTenantsThatQueueForTheStore(t *testing.T) {
 		owner.objects.inject("put markers", queue)
 		require.NoError(s, owner.stop())
 		require.GreaterOrEqual(s, served.Load(), int64(2*tenants))
+	})
+}
+
+// The listings wait behind other tenants' last uploads, which take twice as long as a silent store would get.
+func TestShutdownAuditsTenantsWhileTheStoreIsBusyWithUploads(t *testing.T) {
+	const tenants, requestTime = 20, 500 * time.Millisecond
+	simulateNotes(t, func(s *notesService) {
+		s.config.ShutdownDelay = 0
+		owner := s.start()
+		owner.write("a")
+		owner.write("b")
+		owner.writeToTenants(tenants, "a")
+		s.loseUpload(2)
+		owner.objects.inject("put data/k", queueFor(requestTime, new(atomic.Int64)))
+		markers, listings := owner.objects.hold("put markers"), owner.objects.hold("list data")
+		s.tasks.Go(func() {
+			owner.writeToTenants(tenants, "b")
+			markers.release()
+			listings.release()
+		})
+		time.Sleep(requestTime / 2)
+		require.NoError(s, owner.stop())
+		require.Equal(s, []string{"a", "b"}, s.start().read(acme))
 	})
 }
 
@@ -534,6 +557,7 @@ func TestExitOfTheApplicationRepairsTheStore(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			simulateNotes(t, func(s *notesService) {
+				s.config.SQLiteTimeout = time.Second // the repair has 5 s anyway
 				owner := s.start()
 				owner.write("a")
 				owner.write("b")
@@ -573,7 +597,7 @@ func TestStopGivesUpOnItsOwnListingAtTheTimeout(t *testing.T) {
 		s.config.SQLiteTimeout = 8 * time.Second
 		owner := s.start()
 		owner.write("a")
-		owner.writeToTenants(tenants)
+		owner.writeToTenants(tenants, "a")
 		owner.objects.inject("list data/k", queueFor(requestTime, new(atomic.Int64)))
 		defer owner.objects.hold("list data/" + acme).release()
 		began := time.Now()

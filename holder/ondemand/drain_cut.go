@@ -21,7 +21,7 @@ import (
 //  2. Cut ends all the WebSockets together.
 //  3. The proxy sends SIGTERM to the application, and releases the remaining keys when it has exited.
 //
-// HandOver returns when every key has either stopped, or is serving only because of a stream or keep. It returns at
+// HandOver returns when every key has begun to stop, or is serving only because of a stream or keep. It returns at
 // DrainTimeout at the latest. If ctx ends first, it returns the cause.
 func (r *Replica[T]) HandOver(ctx context.Context, keep func(state *T) bool) error {
 	r.mu.Lock()
@@ -32,8 +32,8 @@ func (r *Replica[T]) HandOver(ctx context.Context, keep func(state *T) bool) err
 	return r.awaitLongRequests(ctx)
 }
 
-// awaitLongRequests waits until every key has stopped, or has no long request and serves only because of a stream or
-// the keep function. It waits at most until the drain's deadline.
+// awaitLongRequests waits until every key has begun to stop, or has no long request and serves only because of a
+// stream or the keep function. It waits at most until the drain's deadline.
 func (r *Replica[T]) awaitLongRequests(ctx context.Context) error {
 	return r.awaitAll(ctx, func(a *activation[T]) bool {
 		now := r.clock.Monotonic()
