@@ -11,7 +11,7 @@ import (
 
 // The format of a [meta] in snapshots and backups. The fields of meta and of [restoreState] are in this order:
 //
-//	version                                     byte
+//	entryVersion()                              byte
 //	index, term                                 uvarints
 //	opened                                      byte, 0 or 1
 //	now, latestEnd, keys, sessions, lastSession uvarints
@@ -24,8 +24,6 @@ import (
 //	restore.finished                            byte, 0 or 1
 //	restore.heldUntil                           uvarint
 //	restore.predecessors                        length-prefixed string, omitted if empty
-
-const metaVersion = 3
 
 // meta is the part of the state that belongs to no key or session. It is small, so each entry works on a copy.
 type meta struct {
@@ -59,8 +57,11 @@ type meta struct {
 	restore restoreState
 }
 
+// entryVersion returns the version of the state's format. There are no settings before the first opening entry.
+func (m meta) entryVersion() uint64 { return max(m.settings.EntryVersion, MinEntryVersion) }
+
 func appendMeta(b []byte, m meta) []byte {
-	b = append(b, metaVersion)
+	b = append(b, byte(m.entryVersion()))
 	b = binary.AppendUvarint(b, m.index)
 	b = binary.AppendUvarint(b, m.term)
 	b = appendBool(b, m.opened)
@@ -99,10 +100,7 @@ func (m meta) appendRecovery(b []byte) []byte {
 // decodeMeta is the inverse of appendMeta.
 func decodeMeta(value string) (meta, *decodeError) {
 	r := &reader{in: value}
-	if version := r.byte(); version != metaVersion {
-		r.fail(fmt.Sprintf("unsupported meta version %d, expected %d", version, metaVersion))
-	}
-
+	version := uint64(r.byte())
 	m := meta{index: r.uvarint(), term: r.uvarint(), opened: r.bool()}
 	m.now = lease.Instant(r.atMost(maxInstant, "cluster clock"))
 	m.latestEnd = lease.Instant(r.atMost(math.MaxInt64, "latest expiry"))
@@ -111,6 +109,9 @@ func decodeMeta(value string) (meta, *decodeError) {
 	m.lastSession = r.sessionID()
 	if m.opened {
 		m.settings = r.settings()
+	}
+	if version != m.entryVersion() {
+		r.fail(fmt.Sprintf("version %d differs from the entry version %d", version, m.entryVersion()))
 	}
 
 	for i := range m.operationCounts {

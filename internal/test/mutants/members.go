@@ -99,7 +99,7 @@ func versions() []Mutant {
 			Name: "snapshot-in-version-of-binary",
 			Rule: "a snapshot or backup has the entry version of its state",
 			Edits: []Edit{{
-				File: "fsm/snapshot.go",
+				File: "fsm/meta.go",
 				Old:  "max(m.settings.EntryVersion, MinEntryVersion)",
 				New:  "uint64(EntryVersion)",
 			}},
