@@ -93,7 +93,9 @@ func (r *entryReader) errorFor(failure *decodeError) error {
 // entry reads a version, a kind, and the fields of that kind.
 func (r *entryReader) entry(scratch []protocol.Mutation) entry {
 	r.version = uint64(r.byte())
-	if r.version < MinEntryVersion || r.version > r.maxVersion {
+	if r.version < MinEntryVersion {
+		r.fail(fmt.Sprintf("invalid version %d", r.version))
+	} else if r.version > r.maxVersion {
 		r.failUnknown("version", r.version)
 	}
 
@@ -294,9 +296,6 @@ func (r *reader) settings() Settings {
 		}
 	}
 
-	if r.err == nil && s.EntryVersion < MinEntryVersion {
-		r.fail(preRelease(s.EntryVersion))
-	}
 	if err := s.Validate(); r.err == nil && err != nil {
 		r.fail(err.Error())
 	}

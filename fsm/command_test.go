@@ -156,17 +156,6 @@ func TestEntryWithUnknownFieldIsRejected(t *testing.T) {
 	}
 }
 
-func TestPreReleaseEntriesAreRejected(t *testing.T) {
-	for version := range uint64(fsm.MinEntryVersion) {
-		entry := batch(testStamp)
-		fsm.SetEntryVersion(entry, version)
-		_, err := fsm.Reencode(entry)
-		if unknown, ok := errors.AsType[*fsm.UnknownEntryError](err); !ok || unknown.Number != version || !strings.Contains(err.Error(), "pre-release") {
-			t.Errorf("Reencode(version %d) = %v, want a pre-release UnknownEntryError", version, err)
-		}
-	}
-}
-
 func TestCorruptEntriesAreRejected(t *testing.T) {
 	good := batch(testStamp, acquire("key", "x", "r", time.Second))
 	// After its version and kind, a batch has four uvarints: the clock reading, the term, the wall time and the number
@@ -180,6 +169,7 @@ func TestCorruptEntriesAreRejected(t *testing.T) {
 
 	corrupt := map[string][]byte{
 		"empty":          {},
+		"low version":    append([]byte{fsm.MinEntryVersion - 1}, good[1:]...),
 		"trailing":       append(bytes.Clone(good), 0),
 		"too long":       batchOf(oneMutation, make([]byte, fsm.MaxEntryBytes+1)),
 		"many mutations": {v3, kindBatch, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x0f},

@@ -29,22 +29,8 @@ type UnknownEntryError struct {
 }
 
 func (e *UnknownEntryError) Error() string {
-	if e.PreRelease() {
-		return preRelease(e.Number)
-	}
 	return fmt.Sprintf("unsupported entry %s %d (this binary supports entry versions up to %d): upgrade to a newer leasenode",
 		e.Field, e.Number, e.Latest)
-}
-
-// PreRelease reports whether the entry is too old, so that a newer binary would not help.
-func (e *UnknownEntryError) PreRelease() bool {
-	return e.Field == "version" && e.Number < MinEntryVersion
-}
-
-// preRelease explains why data of an entry version below [MinEntryVersion] is rejected.
-func preRelease(version uint64) string {
-	return fmt.Sprintf("entry version %d is an unsupported pre-release format (the minimum is %d): create a new cluster with empty data directories",
-		version, MinEntryVersion)
 }
 
 // CorruptEntryError means that a log entry is malformed.
@@ -91,9 +77,6 @@ func (e *InvariantError) Error() string {
 type UnknownSnapshotError struct{ Version uint64 }
 
 func (e *UnknownSnapshotError) Error() string {
-	if e.Version < MinEntryVersion {
-		return preRelease(e.Version)
-	}
 	return fmt.Sprintf("unsupported entry version %d in a snapshot or backup (this binary supports up to %d): "+
 		"upgrade to a newer leasenode", e.Version, EntryVersion)
 }

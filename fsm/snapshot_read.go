@@ -116,7 +116,10 @@ func (r *frameReader) header(magic string, maxVersion uint64) error {
 	if err != nil {
 		return err
 	}
-	if written < MinEntryVersion || written > maxVersion {
+	if written < MinEntryVersion {
+		return r.corrupt("invalid version %d", written)
+	}
+	if written > maxVersion {
 		return &UnknownSnapshotError{Version: written}
 	}
 	return nil

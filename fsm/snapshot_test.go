@@ -89,6 +89,7 @@ func TestSnapshotCorruptionLeavesStateIntact(t *testing.T) {
 		reject(fmt.Sprintf("cut at %d", n), good[:n])
 	}
 	reject("trailing", append(bytes.Clone(good), 0))
+	reject("low version", fixChecksum(bytes.Replace(good, []byte("LEASENOD\x03"), []byte("LEASENOD\x02"), 1)))
 	reject("twice", append(bytes.Clone(good), good...))
 	if !bytes.Equal(m.snapshot(), before) {
 		t.Error("failed Restore changed the state")

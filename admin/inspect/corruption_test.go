@@ -190,7 +190,7 @@ func (s clusterFixture) checkBits(t *testing.T) {
 // checkContent checks that invalid data is reported even if its checksums are valid.
 //
 // An entry begins with a byte for its version, and a snapshot has one after "LEASENOD". The current version is
-// 3, so 0x63 is from the future, and 2 is obsolete.
+// 3, so 0x63 is from the future, and 2 is invalid.
 func (s clusterFixture) checkContent(t *testing.T) {
 	for _, c := range []struct {
 		name, entry, snapshot string
@@ -202,9 +202,9 @@ func (s clusterFixture) checkContent(t *testing.T) {
 			want:  Problem{Kind: Unsupported, Part: PartState, File: storage.LogFile, Message: "newer leasenode"},
 		},
 		{
-			name:  "pre-release entry",
+			name:  "entry below the first version",
 			entry: "\x02\x02",
-			want:  Problem{Kind: Corrupt, Part: PartState, File: storage.LogFile, Message: "pre-release"},
+			want:  Problem{Kind: Corrupt, Part: PartState, File: storage.LogFile, Message: "invalid version 2"},
 		},
 		{
 			name:  "malformed entry",

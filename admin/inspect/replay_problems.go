@@ -39,11 +39,11 @@ func entryProblem(path string, index uint64, err error) (Problem, bool) {
 	}
 	_, malformed := errors.AsType[*fsm.CorruptEntryError](err)
 	_, broken := errors.AsType[*fsm.InvariantError](err)
-	unknown, unsupported := errors.AsType[*fsm.UnknownEntryError](err)
+	_, unsupported := errors.AsType[*fsm.UnknownEntryError](err)
 	switch {
-	case unsupported && !unknown.PreRelease(): // a newer binary wrote it; an obsolete format counts as corrupt
+	case unsupported: // a newer binary wrote it
 		p.Kind = Unsupported
-	case unsupported, malformed, broken:
+	case malformed, broken:
 		p.Kind = Corrupt
 	default:
 		return Problem{}, false
