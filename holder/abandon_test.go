@@ -100,7 +100,7 @@ func TestShutdownReportsUnresolvedAcquire(t *testing.T) {
 }
 
 // The holder has an evicted lease, one whose release has failed, and an evicted one whose work is still
-// running. Shutdown releases the first two immediately, and the third when its work returns.
+// running. Shutdown frees the first after a margin, the second immediately, and the third when its work returns.
 func TestShutdownReleasesEvictedAndUnreleasedLeases(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("a", lease.NewSystemClock())
@@ -116,7 +116,7 @@ func TestShutdownReleasesEvictedAndUnreleasedLeases(t *testing.T) {
 		go func() {
 			_ = h.Run(t.Context(), testKey, func(ctx context.Context, l *holder.Lease) error {
 				err := l.Renew(ctx) // learns of the eviction
-				time.Sleep(time.Second)
+				time.Sleep(margin)
 				assert.Equal(t, 1, w.heldInStore(), "keys taken while the work runs")
 				return err
 			})

@@ -25,6 +25,8 @@ type acquisition struct {
 	accept func(*Lease, grant) error // turns a grant into a held lease; if it fails, the grant is released
 	notify func(error)               // the caller's callback from [WithWaitObserver], or nil
 
+	unsupervised bool // see [acquireOptions]
+
 	beganAt          time.Time
 	headOfQueueSince time.Time   // when await's turn came
 	retries          retryState  // the backoff, and whether an earlier call may have been granted
@@ -37,10 +39,11 @@ func (h *Holder) newAcquisition(key string, o acquireOptions) *acquisition {
 		notify = protocol.WaitObserver(o.notify)
 	}
 	return &acquisition{
-		holder:  h,
-		accept:  h.addHeld,
-		notify:  notify,
-		beganAt: time.Now(),
+		holder:       h,
+		accept:       h.addHeld,
+		notify:       notify,
+		beganAt:      time.Now(),
+		unsupervised: o.unsupervised,
 		req: lease.AcquireRequest{
 			Key:        key,
 			Owner:      h.config.Owner,
@@ -147,7 +150,8 @@ func (q *acquisition) callStore(ctx context.Context) (grant, error) {
 	result, err := h.store.Acquire(retry.For(callCtx, retry.PurposeAfter(q.retries.lastErr)), req)
 	cancel()
 	observer.finished(err)
-	return grant{call: core.Acquire{Began: began, TTL: q.req.TTL}, result: result}, err
+	call := core.Acquire{Began: began, TTL: q.req.TTL, Unsupervised: q.unsupervised}
+	return grant{call: call, result: result}, err
 }
 
 // grant is a successful acquire.

@@ -96,6 +96,12 @@ func (l *Lease) callInTurn(ctx context.Context, op lease.Op, send func() error) 
 //
 // With [WithAtLeast] of a minute, a lease that is released after 10 s keeps its key taken for another 50 s.
 func (l *Lease) Release(ctx context.Context) error {
+	l.MarkWorkDone()
+	return l.releaseOrRetry(ctx)
+}
+
+// releaseOrRetry is [Lease.Release] for a caller that does not know whether work is running under l.
+func (l *Lease) releaseOrRetry(ctx context.Context) error {
 	ctx, cancel := l.holder.releaseContext(ctx)
 	defer cancel()
 	err := l.release(ctx)
@@ -107,6 +113,13 @@ func (l *Lease) Release(ctx context.Context) error {
 		l.holder.releaseEventually(l, err) // retries periodically if err is an outage or an overload
 	}
 	return err
+}
+
+// MarkWorkDone tells the holder that the work under the lease has stopped and will not start again. The lease stays
+// held, and [Holder.Shutdown] frees its key immediately instead of after [Config.Margin]. Use it to hand over many
+// keys in a few requests; for a single key, call [Lease.Release]. It has no effect on a lease of [Holder.Run].
+func (l *Lease) MarkWorkDone() {
+	l.holder.step(func(c *core.Core) { c.WorkDone(&l.state) })
 }
 
 // releaseInBackground makes another attempt to release l, after one has failed with cause. If that fails too, the
@@ -157,8 +170,8 @@ func (l *Lease) sendRelease(ctx context.Context) error {
 }
 
 // Ended reports whether there is nothing left to release: the lease is known to have ended at the
-// store, or will end after the minimum of [WithAtLeast]. An evicted lease can be lost without
-// having ended. Release it once the work has stopped, so that the next owner need not wait.
+// store, or will end after the minimum of [WithAtLeast] or the margin of [Holder.Shutdown]. An evicted lease can be
+// lost without having ended. Release it once the work has stopped, so that the next owner need not wait.
 func (l *Lease) Ended() bool {
 	view := l.view.Load()
 	return view != nil && view.Phase.Ended() // view is nil if the holder never began to hold this grant

@@ -22,6 +22,8 @@ type acquireOptions struct {
 	slots      *int                  // from WithSlots; nil for a plain key
 	nextRound  bool                  // from WithWaitForNextRound
 	attributes map[string]string     // from WithAttributes; nil for those of the holder
+
+	unsupervised bool // the caller gets the lease, so the holder cannot see its work end as it does in Run
 }
 
 // WithAttributes replaces [Config.Attributes] for this lease, unless attributes is nil. It copies the map.

@@ -658,7 +658,7 @@ func TestSessionDuringShutdownKeepsOnlyRunningWork(t *testing.T) {
 		defer cancel()
 		require.Error(t, s.h.Shutdown(ctx))
 		for _, l := range idle {
-			require.Zero(t, s.stored(l).Remaining, l.Key())
+			require.LessOrEqual(t, s.stored(l).Remaining, margin, l.Key())
 		}
 		assert.Greater(t, s.record().Remaining, window, "the key of the work")
 		time.Sleep(ttl)

@@ -18,7 +18,8 @@ var errWorking = fmt.Errorf("its work is still running: %w", lease.ErrUnavailabl
 // Shutdown releases all leases in batches and closes the holder. New acquires fail.
 //
 //   - The work of every [Holder.Run] is canceled. Its lease is renewed until the work returns, and then released.
-//   - All other leases end immediately, as with [Lease.Release], so finish using them first.
+//   - All other leases end immediately, but their keys stay taken for [Config.Margin], in which their work must stop.
+//     Shutdown does not wait for that. To free a key sooner, first call [Lease.Release] or [Lease.MarkWorkDone].
 //   - Evicted leases are released too, as are those whose earlier release has failed, and those that are granted to an
 //     acquire that is in flight or was canceled.
 //

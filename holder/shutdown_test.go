@@ -43,6 +43,120 @@ func (w *harness) heldInStore() int {
 	}
 }
 
+// The holder cannot see the work under a lease from Acquire or Await. Work that has just passed its check has one
+// margin to stop, whatever else has happened to the lease.
+func TestShutdownKeepsKeyForMargin(t *testing.T) {
+	type prepare func(*testing.T, *harness, *holder.Holder) *holder.Lease
+	with := func(options ...holder.AcquireOption) prepare {
+		return func(t *testing.T, _ *harness, h *holder.Holder) *holder.Lease {
+			l, err := h.Await(t.Context(), testKey, options...)
+			require.NoError(t, err)
+			return l
+		}
+	}
+	for name, prepare := range map[string]prepare{
+		"acquire":         func(t *testing.T, _ *harness, h *holder.Holder) *holder.Lease { return acquire(t, h, testKey) },
+		"await":           with(),
+		"slot":            with(holder.WithSlots(2)),
+		"shorter minimum": with(holder.WithAtLeast(margin/2), holder.WithWaitForNextRound()),
+		"attached to the session": func(t *testing.T, _ *harness, h *holder.Holder) *holder.Lease {
+			defer time.Sleep(3 * ttl)
+			return acquire(t, h, testKey)
+		},
+		"evicted": func(t *testing.T, w *harness, h *holder.Holder) *holder.Lease {
+			l := acquire(t, h, testKey)
+			eviction := &lease.LostError{Record: lease.Record{Epoch: 1, Evicted: true}, Remaining: ttl}
+			w.faulty.FailNext(leasetest.Renew, leasetest.Fault{Err: eviction})
+			wantCode(t, "renew", l.Renew(t.Context()), lease.CodeLost)
+			return l
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withLiveHarness(t, func(t *testing.T, w *harness) {
+				h := w.holder("r1", lease.NewSystemClock())
+				l := prepare(t, w, h)
+				start := time.Now()
+				require.NoError(t, h.Shutdown(t.Context()))
+				assert.False(t, l.Held(), "held")
+				assert.Zero(t, time.Since(start), "time for the shutdown")
+
+				_, err := w.holder("r2", lease.NewSystemClock()).Await(t.Context(), l.Key())
+				require.NoError(t, err)
+				assert.GreaterOrEqual(t, time.Since(start), margin, "time until the next grant")
+				assert.Less(t, time.Since(start), 2*margin, "time until the next grant")
+			})
+		})
+	}
+}
+
+// OnChange gets a lease before Await returns it, so work can have begun by then. Here, Await is granted two slots, and
+// cannot return until it has released the second.
+func TestShutdownKeepsKeyBeforeAwaitReturns(t *testing.T) {
+	withLiveHarness(t, func(t *testing.T, w *harness) {
+		slots := holder.WithSlots(2)
+		rival := w.holder("r0", lease.NewSystemClock())
+		for range 2 {
+			l, err := rival.Acquire(t.Context(), testKey, slots)
+			require.NoError(t, err)
+			l.MarkWorkDone()
+		}
+		granted := make(chan *holder.Lease, 1)
+		h := w.holder("r1", lease.NewSystemClock(), func(c *holder.Config) {
+			c.OnChange = func(change holder.Change) {
+				if change.Fence == nil {
+					granted <- change.Lease
+				}
+			}
+		})
+		w.faulty.AfterAcquire(func(lease.Result) { time.Sleep(time.Millisecond) }) // so that both are granted
+		w.faulty.FailNext(leasetest.Release, leasetest.Fault{DelayBefore: margin / 4})
+		w.faulty.FailNext(leasetest.BatchRelease, leasetest.Fault{})
+		w.faulty.FailNext(leasetest.BatchRelease, leasetest.Fault{DelayBefore: margin / 2}) // Await ends first
+		awaited := make(chan error, 1)
+		go func() {
+			_, err := h.Await(t.Context(), testKey, slots)
+			awaited <- err
+		}()
+		synctest.Wait()
+		require.NoError(t, rival.Shutdown(t.Context()))
+
+		l := <-granted
+		synctest.Wait()
+		require.NoError(t, l.Check())
+		require.Empty(t, awaited, "Await has returned")
+		checked := time.Now()
+		require.NoError(t, h.Shutdown(t.Context()))
+		require.Error(t, <-awaited)
+		stored, err := w.memory.Get(t.Context(), lease.GetRequest{Key: l.Key()})
+		require.NoError(t, err)
+		assert.GreaterOrEqual(t, time.Since(checked)+stored.Remaining, margin, "time for which the key stays taken")
+	})
+}
+
+func TestShutdownFreesKeyWhoseWorkHasStopped(t *testing.T) {
+	for name, stop := range map[string]func(*testing.T, *harness, *holder.Lease){
+		"marked": func(t *testing.T, _ *harness, l *holder.Lease) {
+			l.MarkWorkDone()
+			assert.True(t, l.Held(), "held until the shutdown")
+		},
+		"release has failed": func(t *testing.T, w *harness, l *holder.Lease) {
+			w.faulty.FailNext(leasetest.Release, leasetest.Fault{Err: lease.ErrUnavailable})
+			wantCode(t, "release", l.Release(t.Context()), lease.CodeUnavailable)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withLiveHarness(t, func(t *testing.T, w *harness) {
+				h := w.holder("r1", lease.NewSystemClock())
+				acquire(t, h, "other")
+				stop(t, w, acquire(t, h, testKey))
+				require.NoError(t, h.Shutdown(t.Context()))
+				assert.Zero(t, w.record().Remaining, "remaining")
+				assert.Equal(t, 1, w.heldInStore(), "the other key is taken")
+			})
+		})
+	}
+}
+
 func TestShutdownReleasesInBatches(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
@@ -54,6 +168,7 @@ func TestShutdownReleasesInBatches(t *testing.T) {
 		const batches, retries = 3, 2
 		assert.Equal(t, batches+retries, w.faulty.Calls(leasetest.BatchRelease), "requests")
 		assert.Zero(t, w.faulty.Calls(leasetest.Release), "single releases")
+		time.Sleep(margin)
 		assert.Zero(t, w.heldInStore(), "held at the store")
 		for _, l := range leases {
 			assert.Equal(t, "lease_released, released", fence(l.Check()), "check")
@@ -174,7 +289,7 @@ func TestShutdownWaitsForWork(t *testing.T) {
 
 		synctest.Wait()
 		acquireMany(t, h, 10)
-		time.AfterFunc(time.Second, func() {
+		time.AfterFunc(margin, func() {
 			assert.Equal(t, workers, w.heldInStore(), "held after idle leases are released")
 		})
 
@@ -204,7 +319,7 @@ func TestShutdownDoesNotReleaseWhileWorkRuns(t *testing.T) {
 
 		synctest.Wait()
 		other := acquire(t, h, "other")
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), margin)
 		defer cancel()
 		err := h.Shutdown(ctx)
 		var unreleased *holder.NotReleasedError
@@ -339,7 +454,9 @@ func TestShutdownIsSafeForConcurrentUse(t *testing.T) {
 func TestSecondShutdownWaitsForTheFirst(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())
-		acquireMany(t, h, 10)
+		for _, l := range acquireMany(t, h, 10) {
+			l.MarkWorkDone()
+		}
 		w.faulty.FailAll(leasetest.BatchRelease, leasetest.Fault{DelayBefore: ttl / 10})
 		short, cancel := context.WithTimeout(t.Context(), ttl/100)
 		defer cancel()

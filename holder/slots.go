@@ -94,7 +94,7 @@ func outcomeAfterRelease(releaseErr error) error {
 func (h *Holder) releaseFencedSlot(ctx context.Context, l *Lease) error {
 	ctx, cancel := withGrace(ctx, releaseGrace)
 	defer cancel()
-	err := l.Release(ctx)
+	err := l.releaseOrRetry(ctx) // OnChange may have started work under it
 	if err != nil {
 		h.log.Warn("cannot release a slot that was fenced before use; "+
 			"the key stays taken until a retry succeeds or it expires",

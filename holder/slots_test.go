@@ -190,6 +190,7 @@ func TestSlotThatEndedMeanwhileIsNotReturned(t *testing.T) {
 			holder.WithWaitForNextRound())
 		require.NoError(t, err, "await")
 		require.NoError(t, l.Check())
+		time.Sleep(400 * time.Millisecond) // the margin of the fenced slot
 		assert.Equal(t, 1, w.takenSlots(), "taken")
 	})
 }

@@ -38,6 +38,7 @@ func (r *lockCall) release(ctx context.Context, l *holder.Lease) {
 // releaseUnused releases a lease whose command never started. It disregards --at-least, so that
 // another host can run the job.
 func (r *lockCall) releaseUnused(ctx context.Context, store lease.Store, l *holder.Lease) {
+	l.MarkWorkDone() // in case this release fails, and the holder's shutdown repeats it
 	ctx, cancel := context.WithTimeout(ctx, r.app.timeout)
 	defer cancel()
 	_, err := store.Release(ctx, lease.ReleaseRequest{Key: l.Key(), Owner: l.Owner(), Epoch: l.Epoch()})

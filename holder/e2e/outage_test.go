@@ -234,7 +234,10 @@ func TestShutdownHandsOffKeysAndReportsUnreleased(t *testing.T) {
 	acquired := make(chan error, keys)
 	for i := range keys {
 		go func() {
-			_, err := first.Acquire(c.timeoutContext(), fmt.Sprintf("k%d", i))
+			l, err := first.Acquire(c.timeoutContext(), fmt.Sprintf("k%d", i))
+			if err == nil {
+				l.MarkWorkDone()
+			}
 			acquired <- err
 		}()
 	}

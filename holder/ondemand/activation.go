@@ -322,6 +322,9 @@ func (a *activation[T]) release() {
 	r := a.replica
 	state := a.step(noEvent)
 	if state == keystate.Abandoned {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.abandoned = append(r.abandoned, a.lease)
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), releaseTimeout)

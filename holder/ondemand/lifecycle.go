@@ -78,5 +78,12 @@ func (r *Replica[T]) Shutdown(ctx context.Context) error {
 		return err
 	}
 	r.wg.Wait() // for the goroutines of the keys
+
+	r.mu.Lock()
+	abandoned := r.abandoned
+	r.mu.Unlock()
+	for _, l := range abandoned { // by calling Shutdown, the caller says that their work has ended
+		l.MarkWorkDone()
+	}
 	return r.holder.Shutdown(ctx)
 }

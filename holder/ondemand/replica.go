@@ -54,6 +54,8 @@ type Replica[T any] struct {
 	placer  *placer[T]        // exchanges keys with peers
 	listed  *listedKeys[T]    // keeps Config.Keys active
 	cache   cache             // the owners of other keys, and recent errors
+
+	abandoned []*holder.Lease // those of the keys that have stopped after [Config.Lifetime]; Shutdown releases them
 }
 
 // New returns a replica, which joins its service in the background. Hooks can run from then on. store

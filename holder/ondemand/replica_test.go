@@ -237,8 +237,17 @@ func TestLifetimeAbandonsKeysInEveryState(t *testing.T) {
 		for _, key := range keys {
 			b.Invalidate(b.wantRoute(key, "a"))
 		}
+		_, err := a.Holder().Acquire(s.Context(), "of the user")
+		require.NoError(s, err)
 		require.NoError(s, a.Shutdown(s.Context()))
+		remaining := func(key string) time.Duration {
+			result, err := s.memory.Get(s.Context(), lease.GetRequest{Key: key})
+			require.NoError(s, err)
+			return result.Remaining
+		}
+		require.Positive(s, remaining("of the user"), "its work may still be running")
 		for _, key := range keys {
+			require.Zero(s, remaining(key), key)
 			b.wantRoute(key, "epoch 2")
 		}
 	})

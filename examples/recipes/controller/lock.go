@@ -31,6 +31,7 @@ func (l *lock) run(ctx context.Context, mgr manager.Manager) error {
 	}
 	if l.lease != nil {
 		l.cancelExit()
+		l.lease.MarkWorkDone() // the controllers have stopped, so the next leader need not wait
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 	defer cancel()

@@ -35,6 +35,8 @@ type Lease struct {
 	upkeep upkeep
 	// purpose is that of the lease's queued renewal.
 	purpose retry.Purpose
+	// unsupervised means that work may be running under the lease, and that the holder would not see it end.
+	unsupervised bool
 	// calls counts the user's calls on this lease that are queued or in flight; see [Core.BeginCall].
 	calls int32
 	// fence says why the lease is not held, or is nil. Invariant: it is final once the lease is not active.
@@ -92,6 +94,8 @@ func (c *Core) pastDeadline(l *Lease) bool { return c.now >= c.config.deadline(l
 type Acquire struct {
 	Began time.Duration // when the call started, before its first attempt
 	TTL   time.Duration // as requested
+	// Unsupervised means that the holder will not see the work under the lease end, unless [Core.WorkDone] tells it.
+	Unsupervised bool
 }
 
 // Grant starts to hold l. If it returns false, the grant has arrived after its deadline or after
@@ -104,6 +108,7 @@ func (c *Core) Grant(l *Lease, call Acquire, result lease.Result) bool {
 	}
 
 	l.forgottenAt = result.Record.ForgottenAtEpoch
+	l.unsupervised = call.Unsupervised
 	c.hold(l, sent)
 	return true
 }

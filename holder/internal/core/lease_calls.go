@@ -76,6 +76,9 @@ func (c *Core) forgetSucceeded(l *Lease, result lease.Result) {
 // KeepFor keeps the key of l taken until d has passed, plus 1% for clock drift, even if l is released before then.
 func (c *Core) KeepFor(l *Lease, d time.Duration) { l.keepUntil = c.now + d + d/100 }
 
+// WorkDone records that the work under l has stopped, so that a release may free the key immediately.
+func (c *Core) WorkDone(l *Lease) { l.unsupervised = false }
+
 // GiveUp stops holding l, and returns the timeout for its release. It must come before the release is sent, because
 // the next owner can start as soon as the store has applied that (the rule StopBeforeRelease in docs/spec).
 func (c *Core) GiveUp(l *Lease) time.Duration {
@@ -91,6 +94,9 @@ func (c *Core) ReleaseRequest(l *Lease) lease.ReleaseRequest {
 	req := lease.ReleaseRequest{Key: l.Key, Owner: c.config.Owner, Epoch: l.Epoch}
 	if l.keepUntil != 0 { // KeepFor was called, so the store must keep the key taken for the rest of that time
 		req.Keep = min(max(l.keepUntil-c.now, 0), lease.MaxTTL)
+	}
+	if l.unsupervised { // work that has just passed a check has one margin to stop, as it has at a deadline
+		req.Keep = max(req.Keep, c.config.Margin)
 	}
 	return req
 }

@@ -27,6 +27,7 @@ func Table() []Mutant {
 		rarePaths(),
 		sessionStates(),
 		holderCore(),
+		holderShutdowns(),
 		edges(),
 		overlappedWrites(),
 		guards(),
