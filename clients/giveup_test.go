@@ -132,7 +132,7 @@ func scenarioTimeout(t *testing.T, l language) {
 }
 
 // scenarioEvictionAndShutdown evicts a lease from a plain acquire. The holder cannot know when the work under such a
-// lease has stopped, so it must release the key only at its shutdown.
+// lease has stopped, so it must release the key only at its shutdown, and keep it for one margin even then.
 func scenarioEvictionAndShutdown(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	c := cluster.Dial()
@@ -144,7 +144,7 @@ func scenarioEvictionAndShutdown(t *testing.T, l language) {
 	})
 	require.True(t, remaining(t, c, scenarioKey) > 0, "taken before the shutdown")
 	d.do(driverRequest{Op: "shutdown"}, "shutdown")
-	require.Zero(t, remaining(t, c, scenarioKey), "remaining time")
+	requireKeptForMargin(t, c, scenarioKey, scenarioTTLMs)
 }
 
 // extend renews the lease of scenarioKey, so that it does not expire.

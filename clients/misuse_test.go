@@ -39,14 +39,16 @@ func scenarioMistakesInWork(t *testing.T, l language) {
 	}
 }
 
-// scenarioShutdownInWork runs work that shuts down its own holder. That must not deadlock, and must free all keys.
+// scenarioShutdownInWork runs work that shuts down its own holder. That must not deadlock, and must release all keys.
 func scenarioShutdownInWork(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	d := l.start(t, driverConfig{TTLMs: scenarioLongTTLMs}, cluster)
 	d.do(driverRequest{Op: "acquire", Key: "other"}, "acquired")
 	d.do(driverRequest{Op: "job", Key: scenarioKey, Work: "shutdown"}, "error")
-	awaitFree(cluster, "other")
 	awaitFree(cluster, scenarioKey)
+	c := cluster.Dial()
+	cluster.Eventually("the other lease is released", func(context.Context) bool { return len(history(t, c, "other")) > 1 })
+	requireKeptForMargin(t, c, "other", scenarioLongTTLMs)
 	d.do(driverRequest{Op: "job", Key: "after the shutdown"}, "error")
 }
 

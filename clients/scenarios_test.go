@@ -127,8 +127,8 @@ func read(t *testing.T, c *client.Client, key string) lease.Result {
 	return result
 }
 
-// scenarioShutdown checks that a shutdown stops running work, and releases both its lease and one
-// that was acquired without work.
+// scenarioShutdown checks that a shutdown stops running work, and frees its key. The holder cannot see the work under
+// a lease from a plain acquire, so it must keep that key for one margin.
 func scenarioShutdown(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	c := cluster.Dial()
@@ -137,13 +137,23 @@ func scenarioShutdown(t *testing.T, l language) {
 	require.Equal(t, uint64(1), d.do(acquire, "acquired").Epoch, "epoch")
 	require.Equal(t, "LEASE_HELD", d.do(acquire, "error").Reason, "second acquire")
 	d.do(driverRequest{Op: "release", Key: "plain"}, "released")
+	require.Zero(t, remaining(t, c, "plain"), "remaining time after the release")
 	require.Equal(t, uint64(2), d.do(acquire, "acquired").Epoch, "epoch after the release")
 	d.do(driverRequest{Op: "run", Key: scenarioKey}, "started")
 	d.do(driverRequest{Op: "shutdown"}, "stopped")
 	d.expect("shutdown")
-	for _, key := range []string{"plain", scenarioKey} {
-		require.Zero(t, remaining(t, c, key), "remaining time of "+key)
-	}
+	require.Zero(t, remaining(t, c, scenarioKey), "remaining time after the work")
+	requireKeptForMargin(t, c, "plain", scenarioLongTTLMs)
+}
+
+// requireKeptForMargin checks that key was released, and left taken for the default margin of a holder with that TTL.
+func requireKeptForMargin(t *testing.T, c *client.Client, key string, ttlMs int) {
+	t.Helper()
+	entries := history(t, c, key)
+	release := entries[len(entries)-1]
+	require.Equal(t, lease.OpRelease, release.Op, "last operation on "+key)
+	kept := read(t, c, key).Record.LeaseUntil.Sub(release.At)
+	require.Equal(t, time.Duration(ttlMs)*time.Millisecond/5, kept, "time for which "+key+" stays taken")
 }
 
 // scenarioAtLeast checks the option that keeps a key taken for a minimum time after its grant. Once that minimum has

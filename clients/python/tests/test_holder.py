@@ -16,6 +16,7 @@ import queue
 import subprocess
 import sys
 import threading
+from unittest import mock
 
 import leasenode
 from support import TTL, URL, WAIT_TIMEOUT, Case, Exchange, Reply, eventually, rejection
@@ -197,6 +198,24 @@ class HolderTest(Case):
             self.assertIsInstance(waiter.exception(), leasenode.ClosedError)
             self.assertFalse(lease.held)
             self.assertTrue(self.taken())
+
+    def test_shutdown_frees_the_key_of_an_acquired_lease_in_a_block(self):
+        lease = self.holder.acquire(self.key)
+        with lease:
+            shutdown = self.threads.submit(self.holder.shutdown, WAIT_TIMEOUT)
+            lease.wait()
+        self.assertEqual(shutdown.result(), [])
+        self.assertFalse(self.taken())
+
+    def test_shutdown_frees_the_key_of_a_lease_that_was_never_returned(self):
+        def shut_down_first(caller, grant):
+            self.assertEqual(self.holder.shutdown(WAIT_TIMEOUT), [])
+            return deliver(caller, grant)
+
+        deliver = leasenode._lease.Caller._deliver
+        with mock.patch("leasenode._lease.Caller._deliver", shut_down_first):
+            self.assertFalse(self.holder.acquire(self.key).held)
+        self.assertFalse(self.taken())
 
     def test_close_fences_and_releases_nothing(self):
         lease = self.holder.acquire(self.key)

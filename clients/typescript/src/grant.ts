@@ -106,6 +106,11 @@ export class Grant implements Lease {
   readonly renewals: Renewals;
   /** The lease was lost before it was stopped, or an earlier release has failed. */
   releaseIsRecovery = false;
+  /**
+   * The application has the lease from `acquire` or `waitFor`, and has not released it. Work may be
+   * running under it, and the holder would not see that end.
+   */
+  unsupervised = false;
   readonly #host: GrantHost;
 
   /**
@@ -216,6 +221,7 @@ export class Grant implements Lease {
     checkNames(options, ['signal', 'timeoutMs']);
     const timeoutMs = checkTimeout('timeoutMs', options.timeoutMs ?? Infinity);
     const limit = new Limit(timeoutMs, options.signal);
+    this.unsupervised = false;
     this.stop('lease_released', 'released');
     const released = this.#host.release(this);
     const endedInTime = await settled(released, limit.signal);
@@ -260,9 +266,13 @@ export class Grant implements Lease {
     return this.#term.attached;
   }
 
-  /** The request that releases the lease. It keeps the key taken for the rest of `atLeastMs`. */
+  /**
+   * The request that releases the lease. It keeps the key taken for the rest of `atLeastMs`.
+   * Unsupervised work that has just passed a check gets one margin to stop, as at a deadline.
+   */
   get releaseRequest(): ReleaseRequest {
-    const restMs = Math.max(0, Math.ceil(this.#keepKeyUntil - this.#now()));
+    const minMs = this.unsupervised ? this.#host.timing.marginMs : 0;
+    const restMs = Math.ceil(Math.max(minMs, this.#keepKeyUntil - this.#now()));
     return { ...this.name, keepMs: Math.min(maxTTLMs, restMs) };
   }
 

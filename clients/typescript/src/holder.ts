@@ -203,14 +203,14 @@ export class Holder {
    */
   async acquire(key: string, options: CallOptions & HoldOptions = {}): Promise<Lease> {
     checkNames(options, ['signal', 'timeoutMs', 'atLeastMs']);
-    return this.#acquirer.acquire(key, options);
+    return unsupervised(await this.#acquirer.acquire(key, options));
   }
 
   /** Acquires a key, waiting in its FIFO queue if it is held. */
   async waitFor(key: string, options: WaitForOptions = {}): Promise<Lease> {
     checkNames(options, waitOptions);
     const retriedErrors = [LostError]; // a grant that was lost before its use
-    return this.#acquirer.waitFor(key, options, retriedErrors);
+    return unsupervised(await this.#acquirer.waitFor(key, options, retriedErrors));
   }
 
   /**
@@ -303,6 +303,9 @@ export class Holder {
    * Cancels the work of `run`, waits for it, releases all leases and closes the holder. Returns the
    * leases that could not be released in time and are left to expire. Later calls return the same
    * result.
+   *
+   * A lease from `acquire` or `waitFor` is fenced immediately, but its key stays taken for the
+   * margin, in which its work must stop. To free the key sooner, release the lease first.
    */
   async shutdown(options: CallOptions = {}): Promise<Lease[]> {
     checkNames(options, ['signal', 'timeoutMs']);
@@ -368,6 +371,12 @@ export class Holder {
       this.#options.onRenewalError?.(error, leases);
     }
   }
+}
+
+/** Returns a lease to the application, whose work under it the holder cannot see. */
+function unsupervised(grant: Grant): Lease {
+  grant.unsupervised = true;
+  return grant;
 }
 
 function defaultOwner(): string {

@@ -430,10 +430,8 @@ test('shutdown stops work and waits, and releases all leases', async () => {
   assert.deepEqual(await holder.shutdown(), []);
   await wait;
   assert.equal(lease.held, false);
-  assert.equal(
-    (await cluster.client().list({ prefix: 'shutdown/', heldOnly: true })).items.length,
-    0,
-  );
+  assert.equal((await cluster.client().get('shutdown/run')).remainingMs, 0);
+  assert.equal((await ops('shutdown/lease')).at(-1), 'release 1');
   await assert.rejects(holder.acquire('shutdown/lease'), UnavailableError);
 });
 
@@ -472,8 +470,25 @@ test('shutdown releases an evicted lease', async () => {
   await assert.rejects(lease.renew(), isLost);
   assert.ok((await client.get('evicted')).remainingMs > 0, 'the work may still be running');
   await holder[Symbol.asyncDispose]();
-  await awaitFree('evicted');
+  await assertKeptForMargin('evicted');
 });
+
+/** Checks that a holder with `longTtlMs` has released `key`, and left it taken for its margin. */
+async function assertKeptForMargin(key) {
+  const { remainingMs } = await cluster.client().get(key);
+  assert.ok(remainingMs > 0 && remainingMs <= longTtlMs / 5, `${remainingMs} ms remain`);
+}
+
+for (const method of ['acquire', 'waitFor']) {
+  test(`shutdown keeps a key from ${method} for a margin, unless it was released`, async () => {
+    const { holder } = replica('r1', { ttl: longTtlMs });
+    await holder[method](`kept/${method}`);
+    const lease = await holder[method](`freed/${method}`);
+    await Promise.all([lease.release(), holder.shutdown({ timeoutMs: testTimeoutMs })]);
+    await assertKeptForMargin(`kept/${method}`);
+    assert.equal((await cluster.client().get(`freed/${method}`)).remainingMs, 0);
+  });
+}
 
 test('disposing of a lease releases it', async () => {
   const lease = await replica('r1', { ttl: longTtlMs }).holder.acquire('disposed');

@@ -57,8 +57,8 @@ def batch_parser(size: int) -> Callable[[JSON], Results]:
 
 
 def release_item(grant: Grant) -> JSON:
-    """Returns the release of one lease, which keeps the key taken for the rest of at_least."""
-    keep = max(0, min(MAX_TTL, grant.keep_until - now()))
+    """Returns the release of one lease, which keeps the key taken as long as the grant requires."""
+    keep = max(grant.min_keep, min(MAX_TTL, grant.keep_until - now()))
     return grant.name | {"keep_ms": math.ceil(keep * 1000)}
 
 

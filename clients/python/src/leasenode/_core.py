@@ -125,8 +125,13 @@ class Core:
         grants = {*self._grants, *self._cleanups.releasing()}
 
         # Release only the leases that have no block. Each block is told to stop, and releases its
-        # own lease when it ends.
-        self._stop(releasable=lambda claim: not claim.scoped)
+        # own lease when it ends. Nothing shows when the other leases' work ends, so work that has
+        # just passed a check gets one margin to stop, as it does at a deadline.
+        blockless = {claim for claim in self._grants.values() if not claim.scoped}
+        for claim in blockless:
+            if claim.grant and not claim.grant.released:
+                claim.grant.min_keep = claim.options.timing.margin
+        self._stop(releasable=blockless.__contains__)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout):
                 await self._wait_until_idle(awaited=lambda claim: claim.grant not in enclosing)
@@ -276,6 +281,7 @@ class Core:
             # The at_least option keeps a key taken for a minimum time, even after a release. No
             # work has run under this lease, so free the key now.
             grant.keep_until = -math.inf
+            grant.min_keep = 0
         self._renewer(claim.options.timing).drop(grant)
         self._untrack(grant)
 

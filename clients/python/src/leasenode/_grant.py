@@ -99,6 +99,8 @@ class Grant(Renewable):
         # The at_least option keeps others from acquiring the key for that many seconds, even if the
         # lease is released sooner. This is when those seconds end.
         self.keep_until = now() + at_least * CLOCK_DRIFT
+        # Every release leaves the key taken for this many seconds, in which its work must stop.
+        self.min_keep = 0.0
         self.nothing_to_release = False  # for example, because a release has succeeded
         self.ended_by_cluster = False  # if so, the key may have another owner
 

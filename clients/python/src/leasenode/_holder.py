@@ -251,6 +251,9 @@ class Holder:
     def shutdown(self, timeout: float = 10.0) -> list[Record]:
         """Ends all waits, signals blocks and work to stop, waits for them, and releases all leases.
 
+        A lease from acquire that is in no block is fenced immediately, but its key stays taken for
+        the margin, in which its work must stop. To free the key sooner, release the lease first.
+
         Returns the grants that it could not release within timeout, including those whose work is
         still running. They are fenced, and expire. It does nothing once the client is closed.
 
