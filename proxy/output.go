@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -87,6 +88,9 @@ func (b appBody) Read(p []byte) (int, error) {
 	n, err := b.appResponse.Body.Read(p)
 	if n > 0 {
 		b.server().app.vitals.noteResponse()
+	}
+	if errors.Is(err, io.EOF) && isUnframed(b.appResponse) {
+		err = cmp.Or(b.sentVia.checkSurvival(b.ctx, b.server().app.address), err)
 	}
 	if errors.Is(err, io.EOF) && !b.upgraded() {
 		b.pending.Store(false)
