@@ -46,6 +46,9 @@ type Config struct {
 	TLS tlsfiles.Files
 	// Upstream is the host:port of the application. With a Command, the default is a free local port.
 	Upstream string
+	// AllowExposedUpstream accepts an application that listens outside loopback. Otherwise [Run] fails if it would send
+	// such an application the paths of databases.
+	AllowExposedUpstream bool
 	// MetricsAddr is the address for /metrics, /livez and /readyz. Empty disables them.
 	MetricsAddr string
 

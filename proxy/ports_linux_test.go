@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"net"
+	"net/netip"
 	"syscall"
 	"testing"
 
@@ -44,4 +45,8 @@ func TestPortOfTheCommandIsRandom(t *testing.T) {
 		chosen[address] = true
 	}
 	require.Greater(t, len(chosen), 5)
+}
+
+func TestApplicationAtANetworkAddressIsExposed(t *testing.T) {
+	require.True(t, listensOutsideLoopback(netip.MustParseAddrPort("192.0.2.1:3000")))
 }

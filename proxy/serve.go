@@ -69,6 +69,10 @@ func (p *proxy) awaitApplication() (server *appServer, ready bool) {
 	if !app.vitals.awaitHealthy(p.serving) {
 		return nil, false
 	}
+	if p.SQLite != "" && app.isExposed() {
+		p.stopServing(errExposed)
+		return nil, false
+	}
 	return app.beginServer(), true
 }
 

@@ -42,7 +42,7 @@ func (a *application) beginServer() *appServer {
 		a.state.update((*core.Lifecycle).LoseSupervision)
 	}
 	if a.isExposed() {
-		a.Log.Warn("the application listens on all addresses, " +
+		a.Log.Warn("the application listens outside loopback, " +
 			"so callers can bypass the proxy and forge its headers; bind it to 127.0.0.1")
 	}
 	a.server.Store(s)

@@ -1,0 +1,81 @@
+package proxy_test
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/test/logtest"
+	"github.com/leasenode/leasenode/internal/test/memdir"
+	"github.com/leasenode/leasenode/internal/test/porttest"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
+	"github.com/leasenode/leasenode/proxy"
+)
+
+func TestExposedApplicationGetsNoDatabases(t *testing.T) {
+	t.Parallel()
+	const serves, warns, refuses = "serves", "warns", "refuses"
+	for name, tt := range map[string]struct {
+		network, binds, upstream, alsoTaken string
+		allowed, noDatabases                bool
+		want                                string
+	}{
+		"loopback":                 {network: "tcp", binds: "127.0.0.1", upstream: "127.0.0.1", want: serves},
+		"beside another server":    {network: "tcp", binds: "127.0.0.1", upstream: "127.0.0.1", alsoTaken: "127.0.0.2", want: serves},
+		"all addresses":            {network: "tcp", upstream: "127.0.0.1", want: refuses},
+		"all addresses of IPv4":    {network: "tcp4", upstream: "127.0.0.1", want: refuses},
+		"all addresses, by name":   {network: "tcp", upstream: "localhost", want: refuses},
+		"all addresses, allowed":   {network: "tcp", upstream: "127.0.0.1", allowed: true, want: serves},
+		"all addresses, no SQLite": {network: "tcp", upstream: "127.0.0.1", noDatabases: true, want: warns},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			addresses := porttest.Addrs(t, 2)
+			_, port, _ := net.SplitHostPort(addresses[1])
+			app := &httptest.Server{
+				Listener: must(net.Listen(tt.network, net.JoinHostPort(tt.binds, port))),
+				Config:   &http.Server{Handler: http.NotFoundHandler()},
+			}
+			app.Start()
+			defer app.Close()
+			if tt.alsoTaken != "" {
+				defer must(net.Listen("tcp", net.JoinHostPort(tt.alsoTaken, port))).Close()
+			}
+
+			var log logtest.Buffer
+			c := proxy.DefaultConfig()
+			c.Service, c.Keys = "tenants", []string{"/t/{key}/"}
+			c.Listen, c.Upstream = addresses[0], net.JoinHostPort(tt.upstream, port)
+			c.TTL, c.ShutdownDelay, c.AllowExposedUpstream = time.Hour, 0, tt.allowed
+			if !tt.noDatabases {
+				c.SQLite = memdir.New(t)
+			}
+			ctx, stop := context.WithTimeout(t.Context(), time.Minute)
+			defer stop()
+			c.Log = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
+				if a.Key == slog.MessageKey && a.Value.String() == "serving" {
+					stop()
+				}
+				return a
+			}}))
+			err := proxy.Run(ctx, leasetest.NewMemory(lease.NewSystemClock()), c)
+
+			if tt.want == refuses {
+				require.ErrorContains(t, err, "bind it to 127.0.0.1")
+				require.ErrorContains(t, err, "--allow-exposed-upstream")
+			} else {
+				require.NoError(t, err)
+			}
+			require.Equal(t, tt.want != refuses, strings.Contains(log.String(), "msg=serving"), log.String())
+			require.Equal(t, tt.want == warns, strings.Contains(log.String(), "bypass the proxy"), log.String())
+		})
+	}
+}
