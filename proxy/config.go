@@ -60,8 +60,9 @@ type Config struct {
 	Keyless []string
 	// MaxKeys limits the keys of this replica (--capacity). It must be positive.
 	MaxKeys int
-	// NoBalance keeps keys from moving for balance, which suits state that is only in memory.
-	NoBalance bool
+	// NoBalance keeps keys from moving for balance, which suits state that is only in memory. Nil means true with
+	// {secret}, and false otherwise.
+	NoBalance *bool
 
 	// Callback is the application's path that gets a POST when a key starts or stops. It is optional.
 	Callback string

@@ -134,7 +134,7 @@ func (s *notesService) startWithDisk(bytes int64) *notesReplica {
 
 func TestTenantThatFillsEveryDiskFailsAlone(t *testing.T) {
 	simulateNotes(t, func(s *notesService) {
-		s.config.NoBalance = true
+		s.config.NoBalance = new(true)
 		small := []*notesReplica{s.startWithDisk(8 << 20), s.startWithDisk(8 << 20)}
 		for _, r := range small {
 			r.read(r.name)
@@ -453,7 +453,7 @@ func TestBrokenLinkDoesNotExcuseAFailingStopCallback(t *testing.T) {
 
 func TestDiskThatManyTenantsFillShedsOnlyTheLargest(t *testing.T) {
 	simulateNotes(t, func(s *notesService) {
-		s.config.NoBalance = true
+		s.config.NoBalance = new(true)
 		r := s.startWithDisk(24 << 20)
 		r.write("a")
 		for _, key := range []string{"k1", "k2", "k3"} {

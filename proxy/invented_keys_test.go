@@ -36,7 +36,7 @@ func TestInventedKeysDisplaceOnlyEachOther(t *testing.T) {
 	inEveryMode(t, func(s *service) {
 		const capacity, spare = 20, 2
 		s.config.MaxKeys = capacity
-		s.config.NoBalance = true
+		s.config.NoBalance = new(true)
 		a := s.start()
 		for i := range capacity {
 			a.get(fmt.Sprint("/t/real", i))

@@ -226,7 +226,7 @@ const (
 // Each transfer would take no time on the fake clock, unless it waited for rounds.
 func TestPacingCoversWorkOutsideOfAdmission(t *testing.T) {
 	simulate(t, func(s *service) {
-		s.config.NoBalance = true
+		s.config.NoBalance = new(true)
 		fast := s.startWithKeys()
 		s.machine.Round = slowRound
 		slow := s.start()
@@ -283,7 +283,7 @@ func TestPacingCoversWorkOutsideOfAdmission(t *testing.T) {
 // The junk leaves each connection less than one read a second, which is less than the client and the probes need.
 func TestJunkDelaysNeitherRequestsNorProbes(t *testing.T) {
 	simulate(t, func(s *service) {
-		s.config.NoBalance = true
+		s.config.NoBalance = new(true)
 		s.machine.Round = 900 * time.Millisecond
 		slow := s.startWithKeys()
 		s.machine.Round = 0
@@ -309,7 +309,7 @@ func TestJunkDelaysNeitherRequestsNorProbes(t *testing.T) {
 
 func TestBacklogOfConnectionsIsNoFault(t *testing.T) {
 	simulate(t, func(s *service) {
-		s.config.NoBalance = true
+		s.config.NoBalance = new(true)
 		s.machine.Round = time.Second / 2
 		slow := s.startWithKeys()
 		s.machine.Round = 0

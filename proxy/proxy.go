@@ -136,6 +136,7 @@ func newProxy(cluster ondemand.Store, c *Config) (*proxy, error) {
 		}
 	}
 
+	c.NoBalance = cmp.Or(c.NoBalance, new(rules.Secret()))
 	c.system = cmp.Or(c.system, newSystem())
 	p := &proxy{Config: c, cluster: cluster, rules: rules, state: newState(c)}
 	p.health = newReplicaHealth()

@@ -36,7 +36,6 @@ func (r *replica) header(target, name string) string {
 func TestCreatedKeyStaysWithItsCreator(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.config.Keys = []string{"Session: {secret}"}
-		s.config.NoBalance = true
 		a := s.start()
 		b := s.start()
 		a.handle("new", func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Session", rand.Text()) })
@@ -53,6 +52,23 @@ func TestCreatedKeyStaysWithItsCreator(t *testing.T) {
 			require.Equal(s, "200 r1", s.do(request))
 		}
 	})
+}
+
+// A bearer token outlives a session, and its state is usually stored, so its keys may be told to move.
+func TestSecretKeysAreBalancedOnlyOnRequest(t *testing.T) {
+	for _, noBalance := range []*bool{nil, new(true), new(false)} {
+		simulate(t, func(s *service) {
+			s.config.Keys = []string{"Session: {secret}"}
+			s.config.NoBalance = noBalance
+			a := s.start()
+			for range 20 {
+				require.Equal(s, "200 r1", a.getWith("/", "Session", rand.Text()))
+			}
+			b := s.start()
+			time.Sleep(2 * time.Minute)
+			require.Equal(s, noBalance != nil && !*noBalance, b.keys() > 0)
+		})
+	}
 }
 
 // Again the application creates keys in its responses. When the replica is partitioned from the cluster, it must cut

@@ -37,7 +37,8 @@ without a key are rejected, unless --keyless lists them. Writes to other systems
 need the epoch.
 
 {key} is a name, which appears in the cluster and the log. {secret} is for sessions in
-memory: it is hashed, a response can create it, and it excludes --sqlite and --callback.
+memory: it is hashed, a response can create it, it implies --no-balance, and it excludes
+--sqlite and --callback.
 The fixed key "main" elects one replica, the leader, which gets all requests.
 
 With --sqlite, the Leasenode-Database header names a SQLite file that follows the key, and
@@ -77,6 +78,9 @@ SIGHUP reloads the certificates.`,
 		}
 		if err := checkProxiedCommand(args, c); err != nil {
 			return a.commandExit(err)
+		}
+		if !flags.Changed("no-balance") {
+			c.NoBalance = nil
 		}
 		a.queueDiagnostics(a.printDropped)
 		reload := make(chan os.Signal, 1)
@@ -141,7 +145,8 @@ func defineProxyFlags(flags *pflag.FlagSet, c *proxy.Config) {
 	flags.DurationVar(&c.SQLiteTimeout, "sqlite-timeout", c.SQLiteTimeout,
 		"how long a response or a move waits for commits to be stored")
 
-	flags.BoolVar(&c.NoBalance, "no-balance", false, "keep keys where they are, for state that is only in memory")
+	c.NoBalance = flags.Bool("no-balance", false,
+		"keep keys where they are, for state that is only in memory (default: true with {secret})")
 	flags.StringVar(&c.Callback, "callback", "", "application path that gets a POST when a key starts or stops")
 	flags.StringVar(&c.Health, "health", "",
 		"application path that must respond to GET below 400 for the replica to be healthy (default: "+
