@@ -15,12 +15,11 @@ import (
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
+	awsmiddleware "github.com/aws/aws-sdk-go-v2/aws/middleware"
 	awshttp "github.com/aws/aws-sdk-go-v2/aws/transport/http"
-	"github.com/aws/aws-sdk-go-v2/config"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
 	"github.com/aws/aws-sdk-go-v2/service/s3/types"
 	"github.com/aws/smithy-go"
-	"github.com/aws/smithy-go/logging"
 	"github.com/aws/smithy-go/middleware"
 	smithyhttp "github.com/aws/smithy-go/transport/http"
 	"golang.org/x/sync/errgroup"
@@ -43,6 +42,10 @@ const (
 	maxDeletes = 1000
 )
 
+// errNoResult is a temporary error. S3 sends some 200s before it knows the outcome, and a broken gateway can send one
+// for any request. The SDK takes such a response for a success even if it is empty, so each call checks its result.
+var errNoResult = errors.New("the response lacks its result")
+
 // bucket implements [Store] with the objects under a prefix in S3, or in a compatible server.
 type bucket struct {
 	client    *s3.Client
@@ -64,11 +67,7 @@ func openBucket(ctx context.Context, location string) (Store, error) {
 		}
 	}
 
-	settings, err := config.LoadDefaultConfig(ctx,
-		config.WithDefaultRegion("us-east-1"),
-		config.WithLogger(logging.Nop{}),
-		config.WithHTTPClient(awshttp.NewBuildableClient()),
-	)
+	settings, err := loadSettings(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("load the AWS configuration: %w", err)
 	}
@@ -79,7 +78,7 @@ func openBucket(ctx context.Context, location string) (Store, error) {
 	}
 	b.transport = settings.HTTPClient.(*awshttp.BuildableClient).GetTransport() // it trusts AWS_CA_BUNDLE
 	configureTransport(b.transport)
-	b.client = s3.NewFromConfig(settings, b.configure)
+	b.client = s3.NewFromConfig(settings, b.configure, configureCredentials(ctx))
 	return b, nil
 }
 
@@ -97,7 +96,6 @@ func (b *bucket) configure(o *s3.Options) {
 	}
 	o.UsePathStyle = o.BaseEndpoint != nil // servers other than Amazon's rarely have a host name per bucket
 	o.Retryer = aws.NopRetryer{}
-	o.Credentials = retriedCredentials{o.Credentials}
 	// Many compatible servers lack the newer checksums. Requests have an MD5, and LTX files have their own.
 	o.RequestChecksumCalculation = aws.RequestChecksumCalculationWhenRequired
 	o.ResponseChecksumValidation = aws.ResponseChecksumValidationWhenRequired
@@ -133,17 +131,6 @@ func removeExtras(
 	return next.HandleFinalize(ctx, in)
 }
 
-// retriedCredentials makes missing credentials a permanent error. Their providers have retried already.
-type retriedCredentials struct{ provider aws.CredentialsProvider }
-
-func (c retriedCredentials) Retrieve(ctx context.Context) (aws.Credentials, error) {
-	credentials, err := c.provider.Retrieve(ctx)
-	if err != nil && ctx.Err() == nil {
-		err = Permanent(err)
-	}
-	return credentials, err
-}
-
 func configureTransport(t *http.Transport) {
 	t.MaxConnsPerHost = maxConnections
 	t.MaxIdleConns = maxConnections
@@ -171,6 +158,9 @@ func send[T any](ctx context.Context, size int64, attempt Attempt[T]) (T, error)
 func isPermanent(err error) bool {
 	if _, untrusted := errors.AsType[*tls.CertificateVerificationError](err); untrusted {
 		return true
+	}
+	if isExpiry(err) {
+		return false
 	}
 	switch statusOf(err) {
 	case http.StatusBadRequest: // S3 also responds so to a transfer that was interrupted or damaged
@@ -234,9 +224,13 @@ func (b *bucket) Put(ctx context.Context, name string, content *io.SectionReader
 		return err
 	}
 	_, err = send(ctx, content.Size(), func(ctx context.Context, progress func()) (any, error) {
-		return b.client.PutObject(ctx, &s3.PutObjectInput{
+		result, err := b.client.PutObject(ctx, &s3.PutObjectInput{
 			Bucket: &b.name, Key: b.key(name), Body: newBody(content, progress), ContentMD5: sum,
 		})
+		if err == nil && aws.ToString(result.ETag) == "" {
+			err = b.confirmSize(ctx, b.key(name), content.Size())
+		}
+		return nil, err
 	})
 	if err == nil {
 		noteTransfer(ctx, content.Size())
@@ -244,10 +238,32 @@ func (b *bucket) Put(ctx context.Context, name string, content *io.SectionReader
 	return err
 }
 
+// absent is the size of an object that does not exist.
+const absent = -1
+
+// confirmSize finds out whether a write whose response lacks its result has taken effect. It lists the object, because
+// an empty response to a HEAD or a GET would prove nothing either.
+func (b *bucket) confirmSize(ctx context.Context, key *string, want int64) error {
+	size := int64(absent)
+	err := b.list(WithoutRetries(ctx), key, func(o types.Object) { // the caller's attempt is retried
+		if aws.ToString(o.Key) == *key {
+			size = aws.ToInt64(o.Size)
+		}
+	})
+	if err == nil && size != want {
+		return fmt.Errorf("%w, and the request has not taken effect", errNoResult)
+	}
+	return err
+}
+
 // putInParts does not use the SDK's transfer manager, which copies each part to memory.
 func (b *bucket) putInParts(ctx context.Context, key *string, content *io.SectionReader) error {
 	upload, err := send(ctx, 0, func(ctx context.Context, _ func()) (*s3.CreateMultipartUploadOutput, error) {
-		return b.client.CreateMultipartUpload(ctx, &s3.CreateMultipartUploadInput{Bucket: &b.name, Key: key})
+		result, err := b.client.CreateMultipartUpload(ctx, &s3.CreateMultipartUploadInput{Bucket: &b.name, Key: key})
+		if err == nil && aws.ToString(result.UploadId) == "" {
+			return nil, errNoResult
+		}
+		return result, err
 	})
 	if err != nil {
 		return err
@@ -257,7 +273,7 @@ func (b *bucket) putInParts(ctx context.Context, key *string, content *io.Sectio
 		err = b.complete(ctx, s3.CompleteMultipartUploadInput{
 			Bucket: &b.name, Key: key, UploadId: upload.UploadId,
 			MultipartUpload: &types.CompletedMultipartUpload{Parts: parts},
-		})
+		}, content.Size())
 	}
 	if err != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortTimeout)
@@ -309,21 +325,22 @@ func (b *bucket) putPart(
 		if err != nil {
 			return nil, err
 		}
+		if aws.ToString(result.ETag) == "" {
+			return nil, errNoResult
+		}
 		return result.ETag, nil
 	})
 }
 
-func (b *bucket) complete(ctx context.Context, upload s3.CompleteMultipartUploadInput) error {
+func (b *bucket) complete(ctx context.Context, upload s3.CompleteMultipartUploadInput, size int64) error {
 	_, err := send(WithRetryLimit(ctx, maxSilence), 0, func(ctx context.Context, _ func()) (any, error) {
-		_, err := b.client.CompleteMultipartUpload(ctx, new(upload))
-		if !hasCode(err, "NoSuchUpload") {
-			return nil, err
+		result, err := b.client.CompleteMultipartUpload(ctx, new(upload))
+		lacksResult := err == nil && aws.ToString(result.ETag) == ""
+		// After NoSuchUpload, an earlier attempt has completed it, or still may.
+		if lacksResult || hasCode(err, "NoSuchUpload") {
+			err = b.confirmSize(ctx, upload.Key, size)
 		}
-		// An earlier attempt has completed it, or still may. So the error is not permanent.
-		if _, err := b.client.HeadObject(ctx, &s3.HeadObjectInput{Bucket: upload.Bucket, Key: upload.Key}); err != nil {
-			return nil, fmt.Errorf("the upload has gone, and the object has not appeared: %v", err)
-		}
-		return nil, nil
+		return nil, err
 	})
 	return err
 }
@@ -339,10 +356,7 @@ func (b *bucket) Get(ctx context.Context, name string, part Range) ([]byte, erro
 			return nil, err
 		}
 		defer object.Body.Close()
-		if object.ContentRange == nil { // a server may ignore the range
-			return readPart(progressReader{object.Body, progress}, part)
-		}
-		return readPart(progressReader{object.Body, progress}, Range{Length: part.Length})
+		return readObject(object, part, progress)
 	})
 	switch {
 	case err == nil, statusOf(err) == http.StatusRequestedRangeNotSatisfiable:
@@ -355,6 +369,29 @@ func (b *bucket) Get(ctx context.Context, name string, part Range) ([]byte, erro
 	}
 	return nil, fmt.Errorf("read %s/%s (check the bucket, the credentials, AWS_REGION and AWS_ENDPOINT_URL): %w",
 		b.Location(), name, err)
+}
+
+// readObject returns the part of an object that a response has. Content that ends early would pass for a corrupt object.
+func readObject(object *s3.GetObjectOutput, part Range, progress func()) ([]byte, error) {
+	body := progressReader{object.Body, progress}
+	if object.ContentRange == nil { // a server may ignore the range
+		content, err := readPart(body, part)
+		isBlank := len(content) == 0 && object.ETag == nil && aws.ToInt64(object.ContentLength) <= 0
+		if err == nil && isBlank {
+			err = errNoResult
+		}
+		return content, err
+	}
+
+	content, err := readPart(body, Range{Length: part.Length})
+	var first, last int64
+	if _, malformed := fmt.Sscanf(*object.ContentRange, "bytes %d-%d", &first, &last); malformed != nil {
+		return content, err // as some servers describe an empty object
+	}
+	if err == nil && (first != part.Offset || int64(len(content)) < min(part.Length, last-first+1)) {
+		err = errNoResult
+	}
+	return content, err
 }
 
 // readPart tells a body that ends from one that breaks off, which [io.ReadFull] does not.
@@ -373,17 +410,23 @@ func readPart(body io.Reader, part Range) ([]byte, error) {
 }
 
 func (b *bucket) List(ctx context.Context, dir string, visit func(Object)) error {
-	request := s3.ListObjectsV2Input{Bucket: &b.name, Prefix: b.key(dir + "/")}
+	return b.list(ctx, b.key(dir+"/"), func(o types.Object) {
+		name := strings.TrimPrefix(aws.ToString(o.Key), b.prefix)
+		if !strings.HasSuffix(name, "/") { // some tools store such an object for each directory
+			visit(Object{Name: name, Size: aws.ToInt64(o.Size), Time: aws.ToTime(o.LastModified)})
+		}
+	})
+}
+
+func (b *bucket) list(ctx context.Context, prefix *string, visit func(types.Object)) error {
+	request := s3.ListObjectsV2Input{Bucket: &b.name, Prefix: prefix}
 	for {
 		page, err := b.listPage(ctx, request)
 		if err != nil {
 			return err
 		}
 		for _, o := range page.Contents {
-			name := strings.TrimPrefix(aws.ToString(o.Key), b.prefix)
-			if !strings.HasSuffix(name, "/") { // some tools store such an object for each directory
-				visit(Object{Name: name, Size: aws.ToInt64(o.Size), Time: aws.ToTime(o.LastModified)})
-			}
+			visit(o)
 		}
 		if !*page.IsTruncated {
 			return nil
@@ -398,10 +441,8 @@ func (b *bucket) listPage(ctx context.Context, request s3.ListObjectsV2Input) (*
 		if err != nil {
 			return nil, err
 		}
-		// The SDK also accepts a 200 with an empty body, as from a broken gateway, which would make a tenant seem to
-		// have no data.
 		if page.IsTruncated == nil || (*page.IsTruncated && aws.ToString(page.NextContinuationToken) == "") {
-			return nil, fmt.Errorf("the listing of %s is incomplete", *request.Prefix)
+			return nil, fmt.Errorf("list %s: %w", *request.Prefix, errNoResult)
 		}
 		return page, nil
 	})
@@ -409,34 +450,59 @@ func (b *bucket) listPage(ctx context.Context, request s3.ListObjectsV2Input) (*
 
 func (b *bucket) Delete(ctx context.Context, names []string) error {
 	for batch := range slices.Chunk(names, maxDeletes) {
-		request := &types.Delete{Quiet: new(true)}
-		for _, name := range batch {
-			request.Objects = append(request.Objects, types.ObjectIdentifier{Key: b.key(name)})
-		}
-		deleted, err := send(ctx, 0, func(ctx context.Context, _ func()) (bool, error) {
-			result, err := b.client.DeleteObjects(ctx, &s3.DeleteObjectsInput{Bucket: &b.name, Delete: request})
-			return err == nil && len(result.Errors) == 0, err
-		})
-		if !deleted && !errors.Is(err, ErrUnavailable) { // not every compatible server accepts this request
-			err = b.deleteEach(ctx, batch)
-		}
-		if err != nil {
+		deleted, err := b.deleteBatch(ctx, batch)
+		if errors.Is(err, ErrUnavailable) { // after any other error, the server may only lack that request
 			return err
+		}
+		for _, name := range batch {
+			if deleted[*b.key(name)] {
+				continue
+			}
+			if err := b.deleteOne(ctx, b.key(name)); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
 }
 
-func (b *bucket) deleteEach(ctx context.Context, names []string) error {
+// deleteBatch returns the keys that the server says are deleted.
+func (b *bucket) deleteBatch(ctx context.Context, names []string) (map[string]bool, error) {
+	request := new(types.Delete)
 	for _, name := range names {
-		_, err := send(ctx, 0, func(ctx context.Context, _ func()) (any, error) {
-			return b.client.DeleteObject(ctx, &s3.DeleteObjectInput{Bucket: &b.name, Key: b.key(name)})
-		})
-		if err != nil && statusOf(err) != http.StatusNotFound {
-			return err
-		}
+		request.Objects = append(request.Objects, types.ObjectIdentifier{Key: b.key(name)})
 	}
-	return nil
+	result, err := send(ctx, 0, func(ctx context.Context, _ func()) (*s3.DeleteObjectsOutput, error) {
+		return b.client.DeleteObjects(ctx, &s3.DeleteObjectsInput{Bucket: &b.name, Delete: request})
+	})
+	if err != nil {
+		return nil, err
+	}
+	deleted := map[string]bool{}
+	for _, o := range result.Deleted {
+		deleted[aws.ToString(o.Key)] = true
+	}
+	return deleted, nil
+}
+
+// deleteOne deletes an object. The result of that request is the status 204 or, on some servers, NoSuchKey.
+func (b *bucket) deleteOne(ctx context.Context, key *string) error {
+	_, err := send(ctx, 0, func(ctx context.Context, _ func()) (any, error) {
+		result, err := b.client.DeleteObject(ctx, &s3.DeleteObjectInput{Bucket: &b.name, Key: key})
+		switch {
+		case hasCode(err, "NoSuchKey"), err == nil && hasNoContent(result.ResultMetadata):
+			return nil, nil
+		case err == nil, statusOf(err) == http.StatusNotFound:
+			return nil, b.confirmSize(ctx, key, absent)
+		}
+		return nil, err
+	})
+	return err
+}
+
+func hasNoContent(result middleware.Metadata) bool {
+	response, ok := awsmiddleware.GetRawResponse(result).(*smithyhttp.Response)
+	return ok && response.StatusCode == http.StatusNoContent
 }
 
 func (b *bucket) Location() string { return strings.TrimSuffix("s3://"+b.name+"/"+b.prefix, "/") }

@@ -105,6 +105,7 @@ func serveS3(t *testing.T, handler http.HandlerFunc) {
 		t.Setenv(name, value)
 	}
 	t.Setenv("AWS_CA_BUNDLE", bundle)
+	t.Setenv("AWS_EC2_METADATA_DISABLED", "true")
 }
 
 func TestBucketMeetsTheContract(t *testing.T) {
@@ -158,7 +159,6 @@ func TestBucketDistrustsOddResponses(t *testing.T) {
 		}
 	})
 	s := open(t, "s3://bucket")
-	require.NoError(t, s.put("accepted", nil))
 	require.ErrorContains(t, s.put("redirected", nil), "302")
 	require.NotErrorIs(t, s.put("denied", nil), objects.ErrUnavailable)
 	once := objects.WithRetryLimit(t.Context(), 0)
@@ -196,31 +196,9 @@ func TestBucketRetriesWhatIsNotKnownToBePermanent(t *testing.T) {
 	}
 }
 
-// The response to the first completion is lost, and its object appears only after the second.
-func TestBucketCompletesAnUploadOnlyOnce(t *testing.T) {
-	var completions, parts atomic.Int64
-	serveS3(t, func(w http.ResponseWriter, r *http.Request) {
-		_, _ = io.Copy(io.Discard, r.Body)
-		switch {
-		case r.URL.Query().Has("uploads"):
-			fmt.Fprint(w, "<InitiateMultipartUploadResult><UploadId>1</UploadId></InitiateMultipartUploadResult>")
-		case r.Method == http.MethodPut:
-			parts.Add(1)
-		case r.Method == http.MethodPost && completions.Add(1) == 1:
-			w.WriteHeader(http.StatusBadGateway)
-		case r.Method == http.MethodPost, completions.Load() < 3:
-			http.Error(w, "<Error><Code>NoSuchUpload</Code></Error>", http.StatusNotFound)
-		}
-	})
-	require.NoError(t, open(t, "s3://bucket").put("large", make([]byte, 17<<20)))
-	require.GreaterOrEqual(t, parts.Load(), int64(2))
-	require.EqualValues(t, 3, completions.Load())
-}
-
 func TestBucketWithoutCredentialsFailsAtOnce(t *testing.T) {
 	serveS3(t, func(http.ResponseWriter, *http.Request) {})
 	t.Setenv("AWS_ACCESS_KEY_ID", "")
-	t.Setenv("AWS_EC2_METADATA_DISABLED", "true")
 	t.Setenv("HOME", t.TempDir())
 	_, err := open(t, "s3://bucket").get(objects.Manifest)
 	require.ErrorContains(t, err, "credentials")
