@@ -1,15 +1,22 @@
 package objects_test
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"os"
+	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
+	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
 
@@ -84,4 +91,49 @@ func TestDirectoryThatIsFullDoesNotPassForTheLocalDisk(t *testing.T) {
 	err := s.Put(t.Context(), "data/a", io.NewSectionReader(fullDisk{}, 0, 1))
 	require.ErrorContains(t, err, "the store is full")
 	require.NotErrorIs(t, err, syscall.ENOSPC)
+}
+
+// hungSource stands in for a call that blocks in the kernel.
+type hungSource struct {
+	calls  atomic.Int64
+	resume chan struct{}
+}
+
+func (h *hungSource) ReadAt(p []byte, _ int64) (int, error) {
+	h.calls.Add(1)
+	<-h.resume
+	return len(p), nil
+}
+
+func TestDirectoryThatHangsTakesALimitedNumberOfThreads(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		const puts, limit = 70, 64
+		s, root := newDirectory(t)
+		hung := &hungSource{resume: make(chan struct{})}
+		var calls sync.WaitGroup
+		for i := range puts {
+			calls.Go(func() { assert.NoError(t, s.Put(t.Context(), fmt.Sprint("data/", i), io.NewSectionReader(hung, 0, 1))) })
+		}
+		synctest.Wait()
+		assert.EqualValues(t, limit, hung.calls.Load())
+
+		for name, call := range map[string]func(context.Context) error{
+			"list":   func(ctx context.Context) error { return s.List(ctx, "other", nil) },
+			"delete": func(ctx context.Context) error { return s.Delete(ctx, []string{"other/a"}) },
+			"get": func(ctx context.Context) error {
+				_, err := s.Get(ctx, objects.Manifest, objects.Range{Length: 1})
+				return err
+			},
+		} {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			assert.ErrorIs(t, call(ctx), objects.ErrUnavailable, name)
+			cancel()
+		}
+		assert.Empty(t, open(t, root).list("other"), "each store has its own limit")
+
+		time.Sleep(time.Hour) // the other puts keep waiting
+		close(hung.resume)
+		calls.Wait()
+		require.Len(t, s.list("data"), puts)
+	})
 }
