@@ -99,9 +99,6 @@ func (s *Store) readManifest(ctx context.Context) (binding, error) {
 	case m.Format > format:
 		return binding{}, fmt.Errorf("%s has format %d, and this version reads only %d; upgrade leasenode",
 			s.location(), m.Format, format)
-	case m.Format == 1:
-		return binding{}, fmt.Errorf("%s has format 1, which only development versions read; "+
-			"export each tenant with such a version, and import it into a new store", s.location())
 	case err != nil || m.Format != format:
 		return binding{}, fmt.Errorf(`%s/%s is damaged; put it back, or delete it and run "%s"`,
 			s.location(), objects.Manifest, s.adoptCommand())
