@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"sync"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/leasenode/leasenode/internal/base/diskspace"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
@@ -189,4 +191,13 @@ func (s *freeSpace) monitorBallast(left, needed uint64, full bool) {
 			s.logger.Warn("failed to create the ballast file", "dir", s.dir, "error", err)
 		}
 	}
+}
+
+// measureFreeBytes is the default of [Config.Free]. On a system that cannot tell, the disk never counts as full.
+func measureFreeBytes(dir string) (uint64, error) {
+	space, err := diskspace.Of(dir)
+	if errors.Is(err, errors.ErrUnsupported) {
+		return math.MaxUint64, nil
+	}
+	return space.Free, err
 }

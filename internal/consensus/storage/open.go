@@ -56,7 +56,7 @@ type Config struct {
 
 func (c Config) withDefaults() Config {
 	if c.Free == nil {
-		c.Free = freeBytes
+		c.Free = measureFreeBytes
 	}
 	if c.Reserve == 0 {
 		c.Reserve = defaultReserve

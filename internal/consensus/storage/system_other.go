@@ -2,13 +2,7 @@
 
 package storage
 
-import (
-	"math"
-	"os"
-)
-
-// freeBytes is not implemented on this system: the disk never counts as full.
-func freeBytes(string) (uint64, error) { return math.MaxUint64, nil }
+import "os"
 
 // lockShared does nothing on this system: the node's own lock on the directory must be enough.
 func lockShared(*os.File) error { return nil }

@@ -10,8 +10,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/base/diskspace"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/local"
 )
 
 // A database that outgrows the local disk would do the same on any replica. So it fails alone, which frees the disk for
@@ -36,7 +36,11 @@ type Disk interface {
 type realDisk struct{}
 
 func (realDisk) WriteFile(name string, data []byte) error { return os.WriteFile(name, data, 0o600) }
-func (realDisk) Space(dir string) (int64, int64)          { return local.Space(dir) }
+
+func (realDisk) Space(dir string) (free, total int64) {
+	space, _ := diskspace.Of(dir)
+	return int64(space.Free), int64(space.Total)
+}
 
 var errFillsDisk = errors.New("the database has filled the disk of TMPDIR")
 

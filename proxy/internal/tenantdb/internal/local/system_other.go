@@ -12,9 +12,6 @@ func isOwnDirectory(fs.DirEntry) bool { return false }
 
 func isOwnFile(string) bool { return false }
 
-// Space returns zeros.
-func Space(string) (free, total int64) { return 0, 0 }
-
 func isLocked(*os.File, int64) bool { return false }
 
 func lockShared(*os.File, int64) (unlock func(), ok bool) { return nil, false }

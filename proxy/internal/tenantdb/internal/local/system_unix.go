@@ -25,14 +25,6 @@ func isOwnFile(path string) bool {
 	return err == nil && info.Mode().IsRegular() && info.Sys().(*syscall.Stat_t).Nlink == 1
 }
 
-// Space returns the free and the total bytes of the file system of dir, or zeros.
-func Space(dir string) (free, total int64) {
-	var s syscall.Statfs_t
-	_ = syscall.Statfs(dir, &s)
-	blockBytes := uint64(s.Bsize)
-	return int64(uint64(s.Bavail) * blockBytes), int64(s.Blocks * blockBytes)
-}
-
 // isLocked reports whether a byte of a file has a POSIX lock.
 func isLocked(file *os.File, offset int64) bool {
 	conn, err := file.SyscallConn()
