@@ -99,7 +99,7 @@ func (n *Node) unauthenticatedPorts() []string {
 		secure   bool
 	}{
 		{"api", n.listeners.api, n.cfg.TLS.Set()},
-		{"peer", n.listeners.peer, n.cfg.PeerTLS.Set() && n.cfg.PeerTLSMode != PeerTLSAllow},
+		{"peer", n.listeners.peer, n.cfg.authenticatesPeers()},
 		{"metrics", n.listeners.metrics, n.cfg.TLS.Set()},
 	} {
 		if port.listener == nil || port.secure {

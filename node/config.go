@@ -87,6 +87,9 @@ type Config struct {
 	// peers are rejected unless PeerTLSMode is [PeerTLSAllow].
 	PeerTLS     TLSFiles
 	PeerTLSMode PeerTLSMode
+	// AllowUnauthenticated lets the API port listen outside loopback without TLS, and the peer port without
+	// required PeerTLS. Anyone who reaches such a port can take any lease. Otherwise [Start] returns an [*ExposedError].
+	AllowUnauthenticated bool
 	// Policy is the path of the access policy. If it is empty, every client that can connect has
 	// all permissions.
 	Policy string

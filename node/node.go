@@ -106,6 +106,7 @@ func Start(ctx context.Context, cfg Config, deps Deps) (*Node, error) {
 	err := n.runSteps(ctx,
 		n.registerLogMetric,
 		n.openTestClock,
+		n.rejectExposure,
 		n.openDirectory,
 		n.listen,
 		n.openPort,

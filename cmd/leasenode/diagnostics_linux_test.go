@@ -137,7 +137,8 @@ func TestHangupReloadsCertificates(t *testing.T) {
 	cert, key := certs.Paths(dir, "n1")
 	require.NoError(t, errors.Join(certs.CreateCA(dir, now), certs.Issue(dir, certs.Request{Name: "n1"}, now)))
 	p := launch(t, "serve", "--id", "n1", "--data-dir", t.TempDir(), "--api-addr", portblock.Addr(port),
-		"--peer-addr", peer, "--cluster", "n1="+peer, "--peer-listen", ":"+strconv.Itoa(port+1), "--tls-cert", cert, "--tls-key", key, "--tls-ca", ca)
+		"--peer-addr", peer, "--cluster", "n1="+peer, "--peer-listen", ":"+strconv.Itoa(port+1), "--allow-unauthenticated",
+		"--tls-cert", cert, "--tls-key", key, "--tls-ca", ca)
 	awaitLog := func(text string, times int) {
 		polltest.Eventually(t, waitTimeout, "the node logs "+text, func() bool { return strings.Count(p.stderr.String(), text) >= times })
 	}

@@ -63,12 +63,13 @@ the node with --join or any --cluster that lists a member, then run "leasenode m
 add". A node that has lost its --data-dir waits for "leasenode member replace".
 
 --tls-cert, --tls-key and --tls-ca enable mutual TLS for clients, and the corresponding
-peer flags enable it between nodes. "leasenode cert" generates certificates.
+peer flags enable it between nodes. "leasenode cert" generates certificates. Outside
+loopback, each of the two ports needs TLS, or the node needs --allow-unauthenticated.
 
 SIGTERM or SIGINT transfers leadership and shuts down gracefully; a second signal exits
 immediately. SIGHUP reloads the certificates and the policy.`,
 		Example: `  leasenode serve --id n1 --data-dir /var/lib/leasenode \
-    --peer-addr 10.0.0.1:7101 --api-addr 10.0.0.1:7201 \
+    --peer-addr 10.0.0.1:7101 --api-addr 10.0.0.1:7201 --allow-unauthenticated \
     --cluster n1=10.0.0.1:7101,n2=10.0.0.2:7101,n3=10.0.0.3:7101`,
 		Args: noArguments,
 	}
@@ -160,6 +161,8 @@ func (o *serveOptions) define(cmd *cobra.Command) {
 	flags.StringVar(&o.config.PeerTLS.CA, "peer-tls-ca", "", "path to the peer CA bundle (PEM)")
 	flags.StringVar(&o.config.Policy, "policy", "", "path to the access policy (default: clients have all permissions)")
 	flags.Var(o.peerTLSMode, "peer-tls-mode", `"allow" also accepts plaintext peers, for migrating to TLS`)
+	flags.BoolVar(&o.config.AllowUnauthenticated, "allow-unauthenticated", false,
+		"serve clients or peers outside loopback without TLS; anyone who reaches the node can take any lease")
 
 	flags.Var(o.logLevel, "log-level", "log level")
 	flags.Var(o.logFormat, "log-format", "log format")

@@ -17,6 +17,20 @@ import (
 	"github.com/leasenode/leasenode/internal/test/porttest"
 )
 
+func TestUnauthenticatedPortIsRejectedBeforeAnyWrite(t *testing.T) {
+	t.Parallel()
+	port := porttest.Row(t, 2)
+	peer := portblock.Addr(port + 1)
+	dir := filepath.Join(t.TempDir(), "data")
+	got := launch(t, "serve", "--id", "n1", "--data-dir", dir,
+		"--api-addr", portblock.Addr(port), "--api-listen", ":"+strconv.Itoa(port),
+		"--peer-addr", peer, "--cluster", "n1="+peer).finish(t)
+	require.Equal(t, exitUsage, got.code, got.stderr)
+	require.Contains(t, got.stderr, "--tls-cert")
+	require.Contains(t, got.stderr, "--allow-unauthenticated")
+	require.NoDirExists(t, dir)
+}
+
 // The peer port is on loopback, so only the API port is reported.
 func TestUnauthenticatedPortIsReported(t *testing.T) {
 	t.Parallel()
@@ -25,7 +39,7 @@ func TestUnauthenticatedPortIsReported(t *testing.T) {
 	peer := portblock.Addr(port + 1)
 	p := launch(t, "serve",
 		"--id", "n1", "--data-dir", t.TempDir(),
-		"--api-addr", api, "--api-listen", ":"+strconv.Itoa(port),
+		"--api-addr", api, "--api-listen", ":"+strconv.Itoa(port), "--allow-unauthenticated",
 		"--peer-addr", peer, "--cluster", "n1="+peer)
 	polltest.Eventually(t, waitTimeout, "the node warns", func() bool {
 		return strings.Contains(p.stderr.String(), "ports=api\n")

@@ -20,6 +20,7 @@ x-node: &node
 x-node-environment: &node-environment
   LEASENODE_CLUSTER: n1=n1:7101,n2=n2:7101,n3=n3:7101
   LEASENODE_METRICS_ADDR: :7301
+  LEASENODE_ALLOW_UNAUTHENTICATED: "true" # see the networks below, and tls.yaml
 
 x-endpoints: &endpoints
   LEASENODE_ENDPOINTS: n1:7201,n2:7201,n3:7201

@@ -12,7 +12,11 @@ x-admin: &admin
   volumes: *certificates
   environment: {LEASENODE_TLS_CERT: /certs/admin.pem, LEASENODE_TLS_KEY: /certs/admin-key.pem, LEASENODE_TLS_CA: /certs/ca.pem}
 
-x-authorities: &authorities {LEASENODE_TLS_CA: /certs/ca.pem, LEASENODE_PEER_TLS_CA: /certs/peer/ca.pem, LEASENODE_POLICY: /etc/leasenode/policy.yaml}
+x-authorities: &authorities
+  LEASENODE_TLS_CA: /certs/ca.pem
+  LEASENODE_PEER_TLS_CA: /certs/peer/ca.pem
+  LEASENODE_POLICY: /etc/leasenode/policy.yaml
+  LEASENODE_ALLOW_UNAUTHENTICATED: "false"
 
 services:
   n1:

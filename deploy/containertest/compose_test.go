@@ -62,6 +62,15 @@ func services(t *testing.T, files ...string) map[string]service {
 	return all
 }
 
+// The image listens on all interfaces, where a node without TLS starts only if it is told to.
+func TestComposeAllowsUnauthenticatedOnlyWithoutTLS(t *testing.T) {
+	plain, secure := services(t, "compose.yaml"), services(t, "compose.yaml", "tls.yaml")
+	for _, node := range []string{"n1", "n2", "n3"} {
+		assert.Equal(t, "true", plain[node].Environment["LEASENODE_ALLOW_UNAUTHENTICATED"], node)
+		assert.Equal(t, "false", secure[node].Environment["LEASENODE_ALLOW_UNAUTHENTICATED"], node)
+	}
+}
+
 // TestComposeTLS runs the demo's nodes and clients as processes, with the environment from the
 // Compose files and the certificates from the README.
 func TestComposeTLS(t *testing.T) {

@@ -18,7 +18,7 @@ type container struct{ id string }
 func startNode(t *testing.T, more ...string) container {
 	t.Helper()
 	args := append([]string{
-		"run", "--detach", "--read-only", "--hostname", "n1",
+		"run", "--detach", "--read-only", "--hostname", "n1", "--env", "LEASENODE_ALLOW_UNAUTHENTICATED=true",
 		"--env", "LEASENODE_ID=n1", "--env", "LEASENODE_PEER_ADDR=n1:7101", "--env", "LEASENODE_API_ADDR=n1:7201", "--env", "LEASENODE_CLUSTER=n1=n1:7101",
 	}, append(more, "leasenode")...)
 	c := container{docker(t, args...)}

@@ -171,6 +171,24 @@ func TestMonitorTLS(t *testing.T) {
 	}
 }
 
+// A node refuses to serve the network without TLS, unless the chart passes on the user's choice.
+func TestNodesAllowUnauthenticatedOnlyIfTheValuesDo(t *testing.T) {
+	allow := core.EnvVar{Name: "LEASENODE_ALLOW_UNAUTHENTICATED", Value: "true"}
+	for name, c := range map[string]struct {
+		values values
+		want   bool
+	}{
+		"without TLS": {values{"allowUnauthenticated": true}, true},
+		"migrating":   {values{"allowUnauthenticated": true, "tls": values{"enabled": true, "migrating": true}}, true},
+		"with TLS":    {secure(), false},
+	} {
+		env := only[*apps.StatefulSet](t, objects(t, "leasenode", c.values)).Spec.Template.Spec.Containers[0].Env
+		if slices.Contains(env, allow) != c.want {
+			t.Errorf("%s: %v", name, env)
+		}
+	}
+}
+
 // TestInvalidValuesAreRejected checks that mistakes fail before anything is installed.
 func TestInvalidValuesAreRejected(t *testing.T) {
 	for name, v := range map[string]values{

@@ -395,6 +395,8 @@ spec:
                   fieldPath: metadata.namespace
             - name: LEASENODE_ENDPOINTS
               value: leasenode-0.$(POD_NAMESPACE).svc.cluster.local:7201,leasenode-1.$(POD_NAMESPACE).svc.cluster.local:7201,leasenode-2.$(POD_NAMESPACE).svc.cluster.local:7201
+            - name: LEASENODE_ALLOW_UNAUTHENTICATED
+              value: "true"
             - name: LEASENODE_ALLOWED_HOSTS
               value: leasenode,leasenode.$(POD_NAMESPACE),leasenode.$(POD_NAMESPACE).svc,leasenode.$(POD_NAMESPACE).svc.cluster.local
           ports:

@@ -105,6 +105,8 @@ func NewCluster(cfg Config) (*Cluster, error) {
 				APIAddr:  apiAddr(i),
 				Cluster:  peers,
 				DataDir:  "set at each start",
+
+				AllowUnauthenticated: true, // the addresses are those of the simulated network
 			},
 		}
 		m.dir, err = os.MkdirTemp(dir, nodeName(i)+"-")

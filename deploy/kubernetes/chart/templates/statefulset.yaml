@@ -90,6 +90,11 @@ spec:
             {{- end }}
           {{- /* The client settings are for "kubectl exec". The node's flags override them. */}}
           {{- include "leasenode.container" (dict "root" . "identity" "admin") | nindent 10 }}
+            {{- if .Values.allowUnauthenticated }}
+            {{- /* Not a flag, which a pinned image.tag may not know. */}}
+            - name: LEASENODE_ALLOW_UNAUTHENTICATED
+              value: "true"
+            {{- end }}
             {{- if not .Values.tls.enabled }}
             {{- $service := printf "%s.$(POD_NAMESPACE)" (include "leasenode.name" .) }}
             - name: LEASENODE_ALLOWED_HOSTS
