@@ -26,7 +26,8 @@ const (
 	ExitCorrupt = 13
 	// ExitRemoved: the node was removed from its cluster. A restart does not help.
 	ExitRemoved = 14
-	// ExitRolledBack: the data directory is an outdated or duplicate copy. Do not restart it automatically.
+	// ExitRolledBack: the data directory is an outdated or duplicate copy. After a restart, the node does not vote
+	// until the member that has reported this accepts the directory.
 	ExitRolledBack = 15
 )
 

@@ -123,7 +123,8 @@ func Start(ctx context.Context, cfg Config, deps Deps) (*Node, error) {
 
 // Enter starts raft and returns once the node participates in its cluster. With an empty data
 // directory, it first blocks until [Node.Init] is called on an initial member, the node is added,
-// or ctx is done. Call it once. An error closes the node.
+// or ctx is done. After [ExitRolledBack], it likewise waits for the member that has reported the rollback.
+// Call it once. An error closes the node.
 func (n *Node) Enter(ctx context.Context) error {
 	return n.runSteps(ctx, n.join, n.openState, n.openConsensus)
 }

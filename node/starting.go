@@ -71,12 +71,12 @@ func (s starting) Members() []api.Member {
 func (s starting) MissingPeers() []string { return s.port.MissingPeers() }
 
 // Mismatches returns what else prevents an init: flags that differ between the nodes, or that this node is joining
-// an existing cluster.
+// an existing cluster. For a member, it returns the reports of a rollback that keep it from voting.
 func (s starting) Mismatches() []string {
 	if s.joining() {
 		return []string{"it " + s.joinStatus()}
 	}
-	return s.port.Mismatches()
+	return append(s.port.Mismatches(), s.port.AwaitedWitnesses()...)
 }
 
 func (s starting) Pending() []api.PendingNode  { return nil }

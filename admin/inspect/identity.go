@@ -92,6 +92,24 @@ func (n *dataDir) compareIdentity(witness *dataDir) {
 	n.addProblemOnce(p)
 }
 
+// reportWitnesses adds a problem for each report of a rollback that the node has recorded. That does not keep
+// [WriteBackup] from using the directory, which may be the best one left.
+func (n *dataDir) reportWitnesses() {
+	if n.identity == nil {
+		return
+	}
+	for _, id := range n.identity.Witnesses() {
+		n.addProblem(Problem{
+			Kind:     Diverged,
+			Part:     PartIdentity,
+			File:     n.identity.WitnessFile(id),
+			Location: "directory entry",
+			Message: fmt.Sprintf("%s was reported as rolled back by member %s, and does not vote until that member "+
+				"accepts it: see docs/operations/disaster-recovery.md", n.report.Dir, peer.NodeName(id)),
+		})
+	}
+}
+
 // reportMissing adds a problem if the empty directory n belongs to a member.
 func (n *dataDir) reportMissing(witness *peer.Identity) {
 	if _, listed := witness.Current().Members.Member(n.report.ID); listed {

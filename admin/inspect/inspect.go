@@ -56,6 +56,7 @@ func examine(ctx context.Context, nodes []*dataDir) (Result, error) {
 		if err := n.buildState(ctx, c.indexFor(n)); err != nil {
 			return Result{}, fmt.Errorf("build the state of %s: %w", n.report.Dir, err)
 		}
+		n.reportWitnesses()
 	}
 	compareIdentities(nodes)
 	c.compareStates()

@@ -24,11 +24,11 @@ import (
 const contactInterval = time.Second
 
 // Contact exchanges handshakes with all members, any of which may know that this node was rolled back or
-// removed. Call it after [Port.Serve] and before the node votes. It fails only if the node must not run (see
-// [Identity.Usable]); the end of ctx is not an error.
+// removed. Call it after [Port.Serve] and before the node votes. It fails if the node must not run (see
+// [Identity.Usable]), or if ctx ends while one of its [Identity.Witnesses] is left, for which it waits without a limit.
 //
-// It waits up to the handshake timeout for a quorum, and then only briefly for the rest. If a later response
-// reveals a rollback or removal, the node is still stopped, through [PortConfig].Expelled.
+// Otherwise it waits up to the handshake timeout for a quorum, and then only briefly for the rest. If a later
+// response reveals a rollback or removal, the node is still stopped, through [PortConfig].Expelled.
 //
 // Until the port is closed, it then contacts members in the background to report this start, a new address or
 // new progress.
@@ -41,6 +41,9 @@ func (p *Port) Contact(ctx context.Context) error {
 	c.startExchanges(p.ctx)
 	c.await(ctx)
 	p.wg.Go(c.loop)
+	if err := p.awaitWitnesses(ctx); err != nil {
+		return err
+	}
 
 	p.mayVoteMu.Lock()
 	defer p.mayVoteMu.Unlock()

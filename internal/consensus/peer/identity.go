@@ -59,6 +59,8 @@ type Identity struct {
 	mu sync.Mutex
 	// halted is set when a member reports that this node was removed or rolled back; see [Port.halt].
 	halted error
+	// witnesses are stored in files of their own; see witness.go.
+	witnesses []string
 }
 
 // RemovedError means that the node of a data directory was removed from its cluster.
@@ -107,6 +109,9 @@ func OpenIdentity(dir, id string) (*Identity, error) {
 // newIdentity generates the identity of an empty directory.
 func newIdentity(dir, id string) (*Identity, error) {
 	if err := rejectLeftovers(dir); err != nil {
+		return nil, err
+	}
+	if err := removeWitnesses(dir); err != nil {
 		return nil, err
 	}
 	public, key, err := ed25519.GenerateKey(nil)

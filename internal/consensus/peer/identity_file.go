@@ -47,6 +47,11 @@ func ReadIdentity(dir string) (*Identity, error) {
 	if written, err := identity.encode(); err != nil || !bytes.Equal(written, raw) {
 		return nil, corrupt("non-canonical encoding")
 	}
+
+	identity.witnesses, err = readWitnesses(dir)
+	if err != nil {
+		return nil, err
+	}
 	return identity, nil
 }
 

@@ -17,10 +17,10 @@ import "github.com/leasenode/leasenode/internal/base/wakeup"
 func (p *Port) learnFrom(id string, h Handshake) error {
 	// Check for a reason to stop before storing anything. The sender may belong to a second cluster that was
 	// started from copies of the directories, and its membership must not end up in this node's file.
-	if err := p.cfg.Identity.Usable(); err != nil { // this node is already removed or stopped
+	if err := p.checkRollback(id, h); err != nil {
 		return err
 	}
-	if err := p.checkRollback(h); err != nil {
+	if err := p.cfg.Identity.Usable(); err != nil { // this node is already removed or stopped
 		return err
 	}
 	if err := p.adopt(h.Membership); err != nil { // stores it if it is newer, or stops this node if it was removed
@@ -36,6 +36,7 @@ func (p *Port) learnFrom(id string, h Handshake) error {
 		return err
 	}
 
+	p.clearWitness(id, h)
 	p.mu.Lock()
 	p.peers[id] = h
 	p.mu.Unlock()
@@ -44,8 +45,8 @@ func (p *Port) learnFrom(id string, h Handshake) error {
 }
 
 // checkRollback stops this node if the sender of h has seen a newer state of this node's data directory, or a second
-// process that runs on a copy of that directory.
-func (p *Port) checkRollback(h Handshake) error {
+// process that runs on a copy of that directory. It first records the sender, id, as a witness: see witness.go.
+func (p *Port) checkRollback(id string, h Handshake) error {
 	identity := p.cfg.Identity
 	var evidence string // for the error message; empty if nothing is wrong
 	if h.Rejection == duplicateProcess {
@@ -58,7 +59,17 @@ func (p *Port) checkRollback(h Handshake) error {
 	}
 	p.mayVoteMu.Lock()
 	defer p.mayVoteMu.Unlock()
-	return p.halt(&RolledBackError{ID: identity.ID, Witness: h.ID, Evidence: evidence, MayHaveVoted: p.mayVote})
+	recordErr := identity.recordWitness(id)
+	if err := identity.Usable(); err != nil { // it is stopping already
+		return err
+	}
+	return p.halt(&RolledBackError{
+		ID:           identity.ID,
+		Witness:      h.ID,
+		Evidence:     evidence,
+		MayHaveVoted: p.mayVote,
+		RecordErr:    recordErr,
+	})
 }
 
 // storeStart remembers the sender's current start, so that this node can notice if the sender is rolled back later.

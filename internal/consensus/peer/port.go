@@ -69,7 +69,7 @@ type Port struct {
 	stop      context.CancelFunc
 	wg        sync.WaitGroup
 	listeners map[Purpose]*muxListener
-	// contacted wakes [Port.Contact] when a member is authenticated or an exchange of handshakes ends.
+	// contacted wakes [Port.Contact] when a member is authenticated, an exchange of handshakes ends, or the node halts.
 	contacted chan struct{}
 	// mayVote is set when [Port.Contact] succeeds. mayVoteMu orders that with a halt for a rollback.
 	mayVoteMu sync.Mutex

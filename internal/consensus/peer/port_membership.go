@@ -1,5 +1,7 @@
 package peer
 
+import "github.com/leasenode/leasenode/internal/base/wakeup"
+
 // This file maintains the membership by which the port accepts other nodes, and stops this node if it must not run.
 
 // membership returns the membership by which this node accepts others. It is empty until
@@ -64,15 +66,16 @@ func (p *Port) closeConnections(matches func(id string) bool) {
 	}
 }
 
-// halt stops this process because a peer has reported that it must not run, and returns cause. It writes nothing to
-// disk, because the report may be wrong: the peer itself may be running on a copy of a data directory. The next start
-// asks the members again.
+// halt stops this process because a peer has reported that it must not run, and returns cause. It leaves the
+// identity file alone, because the report may be wrong: the peer itself may be running on a copy of a data directory.
+// The next start asks the members again.
 func (p *Port) halt(cause error) error {
 	identity := p.cfg.Identity
 	identity.mu.Lock()
 	identity.halted = cause // keeps peers from reconnecting
 	identity.mu.Unlock()
 	p.closeConnections(func(string) bool { return true })
+	wakeup.Signal(p.contacted) // Port.Contact may be waiting for a witness
 	p.notifyExpelled(cause)
 	return cause
 }

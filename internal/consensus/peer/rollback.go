@@ -32,6 +32,8 @@ type RolledBackError struct {
 	Evidence string
 	// MayHaveVoted means that the node had stopped waiting for the witness, and was free to take part in raft.
 	MayHaveVoted bool
+	// RecordErr is why the report could not be stored for the next start, or nil.
+	RecordErr error
 }
 
 func (e *RolledBackError) Error() string {
@@ -40,12 +42,15 @@ func (e *RolledBackError) Error() string {
 		condition = "This node may have voted before it found out, so the cluster may have lost grants. " +
 			"Only if a quorum of intact members has stayed connected since this node started"
 	}
+	restart := "After a restart, this node votes only when that member has accepted its directory"
+	if e.RecordErr != nil {
+		restart = fmt.Sprintf("Keep this node stopped, because the report could not be recorded (%v)", e.RecordErr)
+	}
 	return fmt.Sprintf("the data directory of node %q was rolled back or copied, according to member %q: %s. "+
 		"It could reissue epochs. If nodes are running on copies, stop them and restart the originals. "+
-		"Do not restart an outdated directory. "+
-		"%s, start this node with an empty directory and run \"leasenode member replace %s\". "+
+		"%s. %s, start this node with an empty directory and run \"leasenode member replace %s\". "+
 		"Otherwise restore a backup into a new cluster (leasenode init --restore); "+
-		"see docs/operations/disaster-recovery.md", e.ID, e.Witness, e.Evidence, condition, e.ID)
+		"see docs/operations/disaster-recovery.md", e.ID, e.Witness, e.Evidence, restart, condition, e.ID)
 }
 
 // historyConflict explains why the history in h contradicts seen, or returns "" if it does not.

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -92,6 +93,21 @@ func recoverRolledBackMajority(c *cluster, b *runbook) {
 		c.checkExit(1, node.ExitRolledBack, "leasenode init --restore")
 	}
 	c.Kill(n3)
+
+	// A restart without the witness does not make n2 forget the report.
+	c.Start(1)
+	c.awaitLog(1, "this node does not vote")
+	c.Eventually("the status names the witness", func(ctx context.Context) bool {
+		ctx, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
+		defer cancel()
+		_, err := c.Dial(1).Status(ctx)
+		return err != nil && strings.Contains(err.Error(), "member n3 reported")
+	})
+	c.Kill(1)
+	out, err := b.command("leasenode check " + outdated[1]).CombinedOutput()
+	require.Error(c.T, err)
+	require.Contains(c.T, string(out), "reported as rolled back by member n3")
+
 	// An outdated directory can be saved too, for when no other is left.
 	b.shell("leasenode backup save " + b.backups + " --from-dir " + outdated[0])
 	b.restoreFromNode(n3)

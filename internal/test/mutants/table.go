@@ -16,6 +16,7 @@ func Table() []Mutant {
 		operators(),
 		leaders(),
 		identities(),
+		witnesses(),
 		members(),
 		versions(),
 		syncs(),
