@@ -82,8 +82,16 @@ func Prepare(path string, o Options) (*Restore, error) {
 
 // PrepareEmpty plans a restore for a cluster that was lost without a backup. It has no keys, and only raises
 // the epochs and starts a hold-off. If the ID lostCluster is given, that cluster's clients accept the new one
-// as its successor. Call [Restore.UseSettings] before Run.
+// as its successor. o.HoldOff is required, because nothing records the old TTLs. Call [Restore.UseSettings]
+// before Run.
 func PrepareEmpty(lostCluster string, o Options) (*Restore, error) {
+	if o.HoldOff == nil {
+		return nil, &lease.InvalidError{
+			Field:   "--hold-off",
+			Problem: "is required, because without a backup nothing records how long the old leases last",
+			Limit:   "your longest TTL or --at-least, and 24h if you do not know it, unless you pass --no-holders-left",
+		}
+	}
 	var b fsm.Backup
 	b.ClusterID = lostCluster
 	b.Created = o.Now

@@ -109,3 +109,14 @@ func TestRestoreJumpsAboveSessionIDs(t *testing.T) {
 	require.Equal(t, uint64(jump+2), progress.BaseEpoch)
 	require.Equal(t, time.Hour, progress.HoldOff)
 }
+
+func TestRestoreWithoutABackupNeedsAHoldOff(t *testing.T) {
+	_, err := backup.PrepareEmpty("lost", backup.Options{Now: startTime})
+	var invalid *lease.InvalidError
+	require.ErrorAs(t, err, &invalid)
+	require.Equal(t, "--hold-off", invalid.Field)
+	for _, holdOff := range []time.Duration{0, lease.MaxTTL} {
+		_, err := backup.PrepareEmpty("lost", backup.Options{Now: startTime, HoldOff: &holdOff})
+		require.NoError(t, err)
+	}
+}

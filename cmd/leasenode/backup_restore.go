@@ -75,7 +75,7 @@ type restoreFlags struct {
 func (f *restoreFlags) register(cmd *cobra.Command) {
 	cmd.Flags().Uint64Var(&f.jump, "jump", 0, "minimum increase over the backup's highest epoch")
 	cmd.Flags().DurationVar(&f.holdOff, "hold-off", 0,
-		"how long to reject acquires (default: the backup's longest TTL, at least 1m)")
+		"how long to reject acquires (default: the backup's longest TTL, at least 1m; no default without a backup)")
 	cmd.Flags().BoolVar(&f.noHoldersLeft, "no-holders-left", false,
 		"skip the hold-off; confirms that all old holders have stopped")
 	cmd.MarkFlagsMutuallyExclusive("hold-off", "no-holders-left")

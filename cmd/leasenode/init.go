@@ -43,8 +43,9 @@ that reuses epochs. Use "leasenode member replace" for a lost disk.
 Use --restore to replace a lost cluster, after stopping all of its nodes. The new cluster
 grants nothing until the backup is restored and the hold-off has ended, even if init is
 interrupted: rerun it to resume. Running clients then continue. See "leasenode backup
-restore --help" for epochs and the hold-off. Without a backup, use --restore-empty, and
-pass the lost cluster's ID in --cluster-id so that its clients continue.
+restore --help" for epochs and the hold-off. Without a backup, use --restore-empty with
+--hold-off or --no-holders-left, and pass the lost cluster's ID in --cluster-id so that its
+clients continue.
 
 Use --epoch-floor if your resources have seen fencing tokens from another system or
 cluster. The new cluster grants leases immediately, so stop the old holders first.`,

@@ -10,6 +10,7 @@ func TestInitChecksRestoreFlagsFirst(t *testing.T) {
 	for flags, want := range map[string]string{
 		"--restore=":                      "--restore is empty",
 		"--restore missing.backup":        "missing.backup",
+		"--restore-empty":                 "--hold-off is required",
 		"--hold-off 1m":                   "require --restore",
 		"--restore-empty --hold-off 0s":   "must be positive",
 		"--restore-empty --epoch-floor 5": "epoch-floor",

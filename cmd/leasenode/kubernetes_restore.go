@@ -117,6 +117,10 @@ func (s *releaseSetup) planRestore() (restore *backup.Restore, err error) {
 		err = fmt.Errorf("epochFloor %d is ahead of the clock: "+
 			"add a --jump above every epoch granted so far to backup.restoreArgs",
 			s.epochFloor)
+	case s.options.HoldOff == nil:
+		// PrepareEmpty would also suggest --no-holders-left, which the chart rejects.
+		err = errors.New("without a backup, nothing records how long the old leases last: " +
+			"add your longest TTL to backup.restoreArgs, or --hold-off=24h if you do not know it")
 	default:
 		restore, err = backup.PrepareEmpty(s.lostCluster, s.options)
 	}

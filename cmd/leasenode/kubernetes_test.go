@@ -121,7 +121,7 @@ func (f *fakeRelease) setup(t *testing.T) *releaseSetup {
 	return &releaseSetup{
 		app:     &app{process: process{stdout: io.Discard, stderr: io.Discard, dial: dial}, timeout: time.Minute},
 		release: kube.Release{Server: server.Listener.Addr().String(), Credentials: dir, Namespace: "default", Name: "n"},
-		options: backup.Options{Now: time.Now()},
+		options: backup.Options{Now: time.Now(), HoldOff: new(time.Hour)},
 	}
 }
 
@@ -150,6 +150,7 @@ func TestKubernetesSetupChanges(t *testing.T) {
 		file, lost  string // --restore and --restore-empty
 		surplus     int    // how many pods a scale-down has removed
 		floor, jump uint64 // --epoch-floor and --jump; 1<<59 is far ahead of the clock
+		noHoldOff   bool   // omits --hold-off
 
 		// The expected result.
 		want      string // the changes, in order
@@ -174,7 +175,10 @@ func TestKubernetesSetupChanges(t *testing.T) {
 			record: record{"init": "old"},
 			want:   "record map[restore-empty.old:new], init new restore=true",
 		},
-		"missing backup": {file: "gone", permanent: true},
+		"missing backup":   {file: "gone", permanent: true},
+		"missing hold-off": {lost: "old", noHoldOff: true, record: record{"init": "old"}, permanent: true},
+		// The values of a finished restore must not fail an upgrade.
+		"leftover without a hold-off": {status: running, lost: "old", noHoldOff: true, record: record{"restore-empty.old": "new"}},
 		"interrupted restore": {
 			status: restoring,
 			lost:   "old",
@@ -246,6 +250,9 @@ func TestKubernetesSetupChanges(t *testing.T) {
 			s.replicas = maxReplicas - c.surplus
 			s.epochFloor = c.floor
 			s.options.Jump = c.jump
+			if c.noHoldOff {
+				s.options.HoldOff = nil
+			}
 			err := s.attempt(t.Context(), f)
 			f.mu.Lock()
 			defer f.mu.Unlock()

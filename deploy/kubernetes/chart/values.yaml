@@ -113,7 +113,7 @@ backup:
   claimName: ""
   # A backup file in the claim to restore, once, into empty volumes.
   restore: ""
-  # If there is no backup: the ID of the lost cluster.
+  # If there is no backup: the ID of the lost cluster. Requires --hold-off in restoreArgs.
   restoreEmpty: ""
   # Additional flags for either, such as ["--hold-off=24h"].
   restoreArgs: []

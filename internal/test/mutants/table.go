@@ -17,6 +17,7 @@ func Table() []Mutant {
 		leaders(),
 		identities(),
 		witnesses(),
+		restores(),
 		members(),
 		versions(),
 		syncs(),

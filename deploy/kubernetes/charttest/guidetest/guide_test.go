@@ -223,7 +223,8 @@ func testRecoveryWithoutBackup(t terminal) {
 	h := startHolders(t, t.serviceAccount())
 	lostID := t.sh("kubectl get configmap leasenode-cluster -o jsonpath={.data.init}") // the cluster ID
 	// This block of the guide also deletes the volumes.
-	t.sh(strings.ReplaceAll(t.block("Restore a backup", "backup.restore"), "restore=NAME.backup", "restoreEmpty="+lostID))
+	holdOff := strings.ReplaceAll(t.inline("--set 'backup.restoreArgs={--hold-off=24h}'"), "24h", "1m")
+	t.sh(strings.ReplaceAll(t.block("Restore a backup", "backup.restore"), "restore=NAME.backup", "restoreEmpty="+lostID+" "+holdOff))
 	h.expectHigherEpochs()
 	h.stop()
 	t.follow("Uninstall", "helm uninstall")
