@@ -346,7 +346,7 @@ func scenarioWrongCluster(t *testing.T, l language) {
 
 // scenarioRollback gives a holder the addresses of two clusters. Only old is running, so the holder binds itself to
 // old. Then old restarts from an earlier copy of its data, and would grant the same epoch again. The holder must stop
-// its work, and use neither cluster until a backup of old has been restored into other.
+// its work, and use neither cluster until other has been created anew from a backup of old.
 func scenarioRollback(t *testing.T, l language) {
 	old := scenarioCluster(t, 1)
 	other := scenarioCluster(t, 1)
@@ -380,9 +380,13 @@ func scenarioRollback(t *testing.T, l language) {
 
 	// Restore old into other, which the holder must then follow.
 	backup := filepath.Join(t.TempDir(), "backup")
+	require.Zero(t, read(t, other.Dial(), scenarioKey).Record.Epoch, "the holder has used an unrelated cluster")
+	other.KillAll()
+	other.Nodes[0].DataDir = t.TempDir()
+	other.Start(0)
 	for _, args := range [][]string{
 		{"backup", "save", backup, "--endpoints", old.Nodes[0].APIAddr},
-		{"backup", "restore", backup, "--no-holders-left", "--endpoints", other.Nodes[0].APIAddr}, // fails if it has granted anything
+		{"init", "--restore", backup, "--no-holders-left", "--endpoints", other.Nodes[0].APIAddr, "--timeout", "1m"},
 	} {
 		outputIn(t, ".", exec.CommandContext(t.Context(), old.Binary, args...))
 	}

@@ -41,6 +41,8 @@ type Options struct {
 	// [fsm.Backup.LongestTTL], the backup's remaining hold-off, and [MinHoldOff]. A value below
 	// either of the first two is invalid, except 0, which asserts that all old holders have stopped.
 	HoldOff *time.Duration
+	// Trial means that the new cluster does not replace the backup's, whose clients therefore do not switch to it.
+	Trial bool
 	// StepBytes is the approximate size of a step; 0 means 256 KiB. A larger one would delay the
 	// other entries.
 	StepBytes int
@@ -137,8 +139,9 @@ func plan(b fsm.Backup, o Options) (*fsm.RestoreBegin, error) {
 		return nil, err
 	}
 	begin.BaseEpoch = max(highest+o.Jump, clockEpoch(o.Now))
-	// Record the cluster's ancestry, so that clients of the old cluster accept the new one.
-	begin.Predecessors = b.Predecessors.With(b.ClusterID)
+	if !o.Trial { // record the cluster's ancestry, so that clients of the old cluster accept the new one
+		begin.Predecessors = b.Predecessors.With(b.ClusterID)
+	}
 	return begin, nil
 }
 

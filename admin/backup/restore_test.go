@@ -120,3 +120,24 @@ func TestRestoreWithoutABackupNeedsAHoldOff(t *testing.T) {
 		require.NoError(t, err)
 	}
 }
+
+// The clients of a cluster's predecessors switch to it. A trial must not inherit those of the backup either.
+func TestRestoreOfATrialHasNoPredecessors(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "backup")
+	restore := func(from *cluster, id string, trial bool) *cluster {
+		_, err := backup.Save(path, writeBytes(from.save(fsm.BackupInfo{ClusterID: id, Created: startTime})))
+		require.NoError(t, err)
+		r, err := backup.Prepare(path, backup.Options{Now: startTime, Jump: 1, Trial: trial})
+		require.NoError(t, err)
+		c := newCluster(t)
+		_, err = r.Run(t.Context(), c, func(lease.RestoreProgress) {})
+		require.NoError(t, err)
+		return c
+	}
+	second := restore(newCluster(t), "first", false)
+	for _, trial := range []bool{false, true} {
+		third := restore(second, "second", trial)
+		require.Equal(t, !trial, third.state.RestoredFrom("first"))
+		require.Equal(t, !trial, third.state.RestoredFrom("second"))
+	}
+}

@@ -25,9 +25,9 @@ func (a *app) backupRestoreCommand() *cobra.Command {
 		Use:   "restore FILE",
 		Short: "Restore a backup into a new cluster",
 		Long: `Restore a backup into a running cluster that has never granted a lease, such as one from
-"leasenode dev". To replace a lost cluster, use "leasenode init --restore", which keeps
-clients from acquiring keys first. To resume an interrupted restore, rerun it with the
-same file and flags.
+"leasenode dev". The clients of the backup's cluster do not switch to it: to replace a lost
+cluster, use "leasenode init --restore". To resume an interrupted restore, rerun it with
+the same file and flags.
 
 All keys are restored as free. Epochs continue above the current time in microseconds, so
 no fencing token is reused, even one granted after the backup. Once --jump has moved
@@ -50,6 +50,7 @@ backup. "leasenode status" shows the time left; "leasenode backup end-hold-off" 
 		if err != nil {
 			return err
 		}
+		options.Trial = true // the backup's cluster may still be running
 		restore, err := backup.Prepare(args[0], options)
 		if err != nil {
 			return err
@@ -59,6 +60,7 @@ backup. "leasenode status" shows the time left; "leasenode backup end-hold-off" 
 			if err != nil {
 				return err
 			}
+			a.notice(`clients of the backup's cluster do not switch to this one; for that, use "leasenode init --restore"`)
 			return a.show(result, result.print)
 		})
 	})

@@ -14,5 +14,16 @@ func restores() []Mutant {
 			Package: "./admin/backup",
 			Test:    "TestRestoreWithoutABackupNeedsAHoldOff",
 		},
+		{
+			Name: "clients-follow-a-trial",
+			Rule: "clients do not switch to a cluster that only tests a backup",
+			Edits: []Edit{{
+				File: "admin/backup/restore.go",
+				Old:  "if !o.Trial {",
+				New:  "if true {",
+			}},
+			Package: "./admin/backup",
+			Test:    "TestRestoreOfATrialHasNoPredecessors",
+		},
 	}
 }
