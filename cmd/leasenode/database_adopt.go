@@ -28,6 +28,9 @@ The command says what it will change, and asks for confirmation. It then deposes
 that use this store with another cluster, or this cluster with another store. Once it has
 returned, they acknowledge no more writes, and exit. That takes about ten seconds.
 
+It leaves moved.json in the store that it replaces, so that an export from there fails
+instead of writing old data. It warns if it cannot.
+
 It fails if the former store has gained data meanwhile, which you can then copy. It deletes
 no data, and is safe to retry. If it fails or is interrupted, no proxy starts until you do.`,
 		Example: `  leasenode database adopt notes --sqlite s3://bucket/notes`,
@@ -52,6 +55,10 @@ no data, and is safe to retry. If it fails or is interrupted, no proxy starts un
 			})
 			if err != nil {
 				return err
+			}
+			if adoption.NotMarked != "" {
+				a.notice("warning: %s is not marked as replaced, so an export from it can still succeed with old data: %s",
+					adoption.FormerStore, adoption.NotMarked)
 			}
 			return a.show(adoption, func(w io.Writer) {
 				state := "now"

@@ -188,6 +188,9 @@ func TestAdoptRebindsAndDeposesTheFormerProxies(t *testing.T) {
 			p := next.startProxy()
 			require.Equal(t, "200 ab", p.note("b"))
 			require.Equal(t, "200 again", p.get(p.url+"/t/erased/notes"))
+			result = s.export(filepath.Join(t.TempDir(), "k.db"))
+			require.Equal(t, next.store != s.store, strings.Contains(result.stderr, "add --at"), result.stderr)
+			require.Equal(t, next.store == s.store, result.code == exitOK)
 			require.Contains(t, next.succeed("database", "adopt", "tenants", "--sqlite", next.store).stdout, "is already bound")
 
 			// Retiring unused keys keeps the binding, and a forget reaches the data from before the adoption.
@@ -200,6 +203,17 @@ func TestAdoptRebindsAndDeposesTheFormerProxies(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestAdoptWarnsIfItCannotMarkTheFormerStore(t *testing.T) {
+	s := newNotesService(t)
+	p := s.startProxy()
+	require.Equal(t, "200 a", p.note("a"))
+	p.terminate(t)
+	next := s.withCopyOfStore()
+	require.NoError(t, os.RemoveAll(s.store))
+	result := next.succeed("database", "adopt", "tenants", "--sqlite", next.store, "--yes")
+	require.Contains(t, result.stderr, "warning: "+s.store+" is not marked as replaced")
 }
 
 func TestAdoptAsksForConfirmation(t *testing.T) {

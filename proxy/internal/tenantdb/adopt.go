@@ -54,6 +54,8 @@ type Adoption struct {
 	FormerStore     string   `json:"former_store,omitempty"`
 	FormerStoreRead bool     `json:"former_store_read"`
 	Behind          []string `json:"behind,omitempty"`
+	// NotMarked says why exports from FormerStore still succeed after the adoption, or is empty.
+	NotMarked string `json:"not_marked,omitempty"`
 	// Forgotten has the stored tenants whose data the cluster has declared erased. If KeepsEpochs is set, proxies then
 	// delete it. Otherwise the declarations concern other data, and are dropped.
 	Forgotten []string `json:"forgotten,omitempty"`
@@ -87,7 +89,7 @@ func (s *Store) Adopt(ctx context.Context, cluster Administrator, confirm func(A
 	if err := confirm(adoption); err != nil {
 		return adoption, err
 	}
-	return adoption, s.withLock(ctx, cluster, func(ctx context.Context, lock *holder.Lease) error {
+	err = s.withLock(ctx, cluster, func(ctx context.Context, lock *holder.Lease) error {
 		p, err := s.readPairing(ctx, cluster)
 		if err != nil {
 			return err
@@ -105,8 +107,15 @@ func (s *Store) Adopt(ctx context.Context, cluster Administrator, confirm func(A
 		if err := s.compareAgain(ctx, p, adoption, tenants); err != nil {
 			return err
 		}
+		// This precedes the new binding, after which a retry would do nothing.
+		if adoption.FormerStore != "" {
+			if err := s.markReplaced(ctx, adoption.FormerStore, p.cluster); err != nil {
+				adoption.NotMarked = err.Error()
+			}
+		}
 		return s.rebind(ctx, cluster, p, lock, tenants)
 	})
+	return adoption, err
 }
 
 // compareAgain fails if the adoption would leave behind data that was not in its plan, because the former proxies can

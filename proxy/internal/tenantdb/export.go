@@ -68,6 +68,7 @@ type Exported struct {
 
 // Export writes a database to an ordinary SQLite file. It only reads the store, so it needs no cluster, and the
 // tenant can be in use. The current version has every write that was acknowledged before the call.
+// In a store that [Store.Adopt] has replaced, req must select a version, or a time up to the adoption.
 func (s *Store) Export(ctx context.Context, req ExportRequest) (result Exported, err error) {
 	for _, suffix := range []string{"", "-wal", "-journal"} { // SQLite would apply an old log to the new file
 		if _, err := os.Lstat(req.Path + suffix); err == nil {
@@ -76,7 +77,11 @@ func (s *Store) Export(ctx context.Context, req ExportRequest) (result Exported,
 	}
 
 	ctx = objects.WithRetryLimit(ctx, DefaultTimeout)
-	if _, err := s.readManifest(ctx); err != nil {
+	current, err := s.readManifest(ctx)
+	if err != nil {
+		return result, err
+	}
+	if err := s.checkNotMoved(ctx, current, req); err != nil {
 		return result, err
 	}
 	temp, err := os.MkdirTemp(filepath.Dir(req.Path), ".leasenode-export-")
@@ -108,7 +113,9 @@ func (s *Store) Export(ctx context.Context, req ExportRequest) (result Exported,
 	})
 	if corrupt, ok := errors.AsType[corruptError](err); ok && !req.At.IsZero() {
 		err = fmt.Errorf("%v, and no version up to that time is intact; put the objects back, or try a later time. "+
-			`Only if the current version is corrupt too, import a backup, or erase the tenant with "leasenode forget --evict"`,
+			`Only if the current version is corrupt too, run "leasenode database import" with a backup, or with the copy `+
+			`that a replica may have kept in $TMPDIR/leasenode-kept-*. If you have neither, erase the tenant with `+
+			`"leasenode forget --evict", which also deletes such a copy`,
 			corrupt.cause)
 	}
 	if err != nil {
