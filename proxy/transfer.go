@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"context"
+	"os"
 
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
@@ -43,6 +44,15 @@ func WithTransferObserver(ctx context.Context, observer func(bytes int64)) conte
 // NewSnapshot copies the SQLite file at path. The caller must close the snapshot.
 func NewSnapshot(ctx context.Context, path string) (*Snapshot, error) {
 	return tenantdb.NewSnapshot(ctx, path)
+}
+
+// EraseKept deletes the copies of a tenant's forgotten epochs that this user's proxies and commands have kept in
+// [os.TempDir], and returns their directories. It does nothing for a key that is not a tenant's.
+func EraseKept(ctx context.Context, cluster tenantdb.Cluster, key string) (erased []string, err error) {
+	if _, err := ServiceOf(key); err != nil {
+		return nil, nil
+	}
+	return tenantdb.EraseKept(ctx, cluster, os.TempDir(), key)
 }
 
 // ErrNoData means that the store has no database for a key.

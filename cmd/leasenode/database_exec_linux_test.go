@@ -198,6 +198,18 @@ func TestExecDestroysNoFileThatReplacesTheDatabase(t *testing.T) {
 	}
 }
 
+// No proxy runs on the host of the commands.
+func TestForgetDeletesTheFileThatExecHasKept(t *testing.T) {
+	s := newNotesService(t)
+	p := s.startProxy()
+	require.Equal(t, "200 a", p.note("a"))
+	p.terminate(t)
+	kept := keptFile(t, s.exec("k", `rm "$LEASENODE_DATABASE"; echo data > "$LEASENODE_DATABASE"`))
+	require.FileExists(t, kept)
+	require.Contains(t, s.succeed("forget", "tenants/k", "--evict").stderr, filepath.Dir(kept))
+	require.NoDirExists(t, filepath.Dir(kept))
+}
+
 func keptFile(t *testing.T, result outcome) string {
 	kept := regexp.MustCompile(`kept in (\S+)`).FindStringSubmatch(result.stderr)
 	require.NotNil(t, kept, result.stderr)

@@ -79,7 +79,9 @@ func (a *app) listTenants(ctx context.Context, store *proxy.Store, floors proxy.
 	})
 	if err == nil && len(absent) > 0 {
 		return fmt.Errorf("the list is incomplete, because the store has lost all objects of %d of its tenants, "+
-			"such as the one whose key has the SHA-256 in %s; copy them back from a backup, or import or erase them",
+			"such as the one whose key has the SHA-256 in %s; copy them back from a backup, or run "+
+			`"leasenode database import" with the copies that replicas may have kept in $TMPDIR/leasenode-kept-*; `+
+			"if there are none, erase the tenants",
 			len(absent), absent[0])
 	}
 	return err

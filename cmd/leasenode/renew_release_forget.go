@@ -178,8 +178,12 @@ knows them can run this command, but only the owner should.
 
 An operator uses --evict instead. The command then evicts the owner, if there is one, and
 forgets under a lease of its own. It waits for a "leasenode database" command instead of
-evicting it. "leasenode proxy --sqlite" deletes the database of a forgotten key, with its
-history.`,
+evicting it.
+
+If you need the copy of a database that is kept in $TMPDIR/leasenode-kept-* or
+leasenode-exec-*, first pass it to "leasenode database import", or move it elsewhere.
+"leasenode proxy --sqlite" deletes the database of a forgotten key, with its history and
+such copies. With --evict, this command also deletes the copies on its own host.`,
 		Example: `  leasenode forget orders/7 --owner worker-1 --epoch 1
   leasenode forget notes/acme --evict`,
 		Args: oneKey,
@@ -218,9 +222,13 @@ func (a *app) evictAndForget(ctx context.Context, c clusterClient, key string) e
 			`"leasenode database list" shows; if the key is right, first run %s`,
 			key, a.suggestFor("acquire", key, "--owner", "operator", "--ttl", "1s"))
 	}
-	return a.takeOver(ctx, c, key, func(l *holder.Lease) error {
+	err = a.takeOver(ctx, c, key, func(l *holder.Lease) error {
 		return a.forget(ctx, l.Key(), ownership{l.Owner(), l.Epoch()})
 	})
+	if err != nil {
+		return err
+	}
+	return a.eraseKept(ctx, c, key)
 }
 
 // forget marks everything that was written for key, up to the epoch of the lease mine, as erased.

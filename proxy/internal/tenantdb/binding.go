@@ -66,18 +66,11 @@ func BindingKey(service string) string { return service + "/sqlite/binding" }
 
 // readPairing reads the record before the manifest, which is written first.
 func (s *Store) readPairing(ctx context.Context, cluster Cluster) (pairing, error) {
-	current, err := cluster.Get(ctx, lease.GetRequest{Key: BindingKey(s.service)})
+	p, err := readClusterSide(ctx, cluster, s.service)
 	if err != nil {
 		return pairing{}, err
 	}
-	p := pairing{recordEpoch: current.Record.Epoch, location: s.location()}
-	if p.recordEpoch > 0 && json.Unmarshal([]byte(current.Record.Attributes[bindingAttribute]), &p.record) != nil {
-		p.record = binding{Location: "an unknown store"} // somebody else has acquired the key
-	}
-	p.cluster, err = s.readClusterID(ctx, cluster)
-	if err != nil {
-		return pairing{}, err
-	}
+	p.location = s.location()
 	p.manifest, err = s.readManifest(ctx)
 	if errors.Is(err, ErrMissingStore) {
 		err = nil
@@ -85,6 +78,20 @@ func (s *Store) readPairing(ctx context.Context, cluster Cluster) (pairing, erro
 	if p.location != p.manifest.Location && isSameDirectory(p.location, p.manifest.Location) {
 		p.location = p.manifest.Location
 	}
+	return p, err
+}
+
+// readClusterSide returns a pairing without a store.
+func readClusterSide(ctx context.Context, cluster Cluster, service string) (pairing, error) {
+	current, err := cluster.Get(ctx, lease.GetRequest{Key: BindingKey(service)})
+	if err != nil {
+		return pairing{}, err
+	}
+	p := pairing{recordEpoch: current.Record.Epoch}
+	if p.recordEpoch > 0 && json.Unmarshal([]byte(current.Record.Attributes[bindingAttribute]), &p.record) != nil {
+		p.record = binding{Location: "an unknown store"} // somebody else has acquired the key
+	}
+	p.cluster, err = readClusterID(ctx, cluster, service)
 	return p, err
 }
 
@@ -99,8 +106,8 @@ func isSameDirectory(a, b string) bool {
 }
 
 // readClusterID reads the cluster's ID from the first update of a watch.
-func (s *Store) readClusterID(ctx context.Context, cluster Cluster) (string, error) {
-	for update, err := range cluster.Watch(ctx, lease.WatchRequest{Key: BindingKey(s.service)}) {
+func readClusterID(ctx context.Context, cluster Cluster, service string) (string, error) {
+	for update, err := range cluster.Watch(ctx, lease.WatchRequest{Key: BindingKey(service)}) {
 		return update.Position.ClusterID, err
 	}
 	return "", cmp.Or(context.Cause(ctx), lease.ErrUnavailable)

@@ -37,11 +37,13 @@
 //	cache.go          keeping and prefetching stored files
 //	standby.go        prefetching the only key of a service all the time
 //	vanished.go       uploading files again that the store has lost
+//	kept.go           keeping a database that the store lacks, and erasing that copy
 //	cleanup.go        deleting unneeded objects of tenants that are idle or not open
 //	erase.go          erasing a tenant's data when its key is "forgotten"
 //	tenant.go         reading and writing a tenant's objects
 //	binding.go        how a wrong store or cluster is recognized
 //	adopt.go          changing the store or the cluster
+//	moved.go          marking a store that was replaced
 //	export.go         export to a SQLite file
 //	import.go         import from one
 //	edit.go           a command's changes to a database

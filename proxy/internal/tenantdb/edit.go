@@ -124,13 +124,16 @@ func (e *Edit) compact(ctx context.Context, f catalog.File) (catalog.File, error
 // HasChanges reports whether [Edit.Store] would have anything to store.
 func (e *Edit) HasChanges() bool { return e.copy.HasCommits() }
 
-// Keep moves the database to a directory that Close does not delete, and returns the file. Only Close may follow.
+// Keep makes the database a kept copy, which Close does not delete, and returns the file. Only Close may follow.
 func (e *Edit) Keep() (path string, err error) {
-	dir, err := os.MkdirTemp("", "leasenode-exec-")
+	dir, err := local.NewKeptDir(os.TempDir())
 	if err != nil {
 		return "", err
 	}
-	return local.Dir(dir).Path(), e.copy.Keep(local.Dir(dir))
+	err = e.copy.Keep(dir) // first, because it frees space
+	// The changes matter more than their label, and the next proxy that starts reports a copy without one.
+	_ = e.tenant.writeLabel(dir, e.tenant.store.epoch(e.held.Epoch()))
+	return dir.Path(), err
 }
 
 // Close deletes the local copy.

@@ -2,6 +2,7 @@ package tenantdb
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"sync"
@@ -17,7 +18,7 @@ import (
 // The floor disappears if an operator "retires" the key, which removes its record from the cluster.
 //
 // Every process runs two goroutines to do the deleting. watchLoop follows the floors, and queues each key whose floor
-// has risen. eraseLoop takes keys from the queue, and deletes their objects from the store.
+// has risen. eraseLoop takes keys from the queue, and deletes their objects from the store, and their kept copies.
 
 // forgotten holds the forgotten floors of a service's tenants. It is safe for concurrent use.
 type forgotten struct {
@@ -158,10 +159,13 @@ func (m *Manager) eraseQueued(ctx context.Context) (failedKeys []string) {
 	}
 }
 
-// erase deletes the forgotten objects of key. It needs no lease, because no owner reads them.
+// erase deletes the forgotten data of key. It needs no lease, because no owner reads that.
 func (m *Manager) erase(ctx context.Context, key string) error {
-	ctx = m.withRetryLimit(ctx)
 	m.cache.take(key).remove()
+	return errors.Join(m.eraseKept(ctx, key), m.eraseObjects(m.withRetryLimit(ctx), key))
+}
+
+func (m *Manager) eraseObjects(ctx context.Context, key string) error {
 	t := m.config.Store.tenant(key)
 	floor, err := t.readFloor(ctx)
 	if err != nil || floor == (catalog.Epoch{}) {

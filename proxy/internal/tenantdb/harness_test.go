@@ -45,6 +45,8 @@ type service struct {
 	dir     string
 	clock   lease.Clock    // of the binding
 	log     logtest.Buffer // of all replicas
+	// expectsLoss lets a replica end with a kept copy.
+	expectsLoss bool
 }
 
 // newService also marks the test as parallel.
@@ -122,7 +124,11 @@ func (s *service) replica(changes ...func(*Config)) *replica {
 	}
 	m, err := NewManager(config)
 	require.NoError(s.t, err)
-	s.t.Cleanup(func() { require.NoError(s.t, m.Close()) })
+	s.t.Cleanup(func() {
+		if err := m.Close(); !s.expectsLoss {
+			require.NoError(s.t, err)
+		}
+	})
 	return &replica{service: s, Manager: m, objects: observed}
 }
 

@@ -139,6 +139,7 @@ func TestStandbyReportsVanishedObjectsAndStoresThemAgain(t *testing.T) {
 // The copy lacks "b", so it must not become the head. But it may be all that is left, which only a holder can tell.
 func TestStandbyKeepsTheCopyOfAnAbsentTenantOnlyAtATakeover(t *testing.T) {
 	s := newService(t)
+	s.expectsLoss = true
 	o := s.replica().start(acme).write("a")
 	successor, bystander := s.startStandby(), s.startStandby()
 	o.write("b")

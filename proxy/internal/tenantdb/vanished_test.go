@@ -85,6 +85,7 @@ func TestFormerOwnerRepairsAndKeepsNothing(t *testing.T) {
 // The marker would be the only object, and so vouch for the former owner's cached copy.
 func TestFormerOwnerMarksNoFinalVersion(t *testing.T) {
 	s := newService(t)
+	s.expectsLoss = true
 	former := s.replica()
 	o := former.start(acme).grow(largeBytes).write("a")
 	s.replica().start(acme).write("b").stop()
@@ -172,7 +173,8 @@ func TestCloseKeepsADatabaseOnlyIfALossCannotBeRepaired(t *testing.T) {
 			r.start(acme).write("a", "b").stop()
 			r.start(acme)
 			test.fault(r)
-			require.NoError(t, r.Close())
+			r.expectsLoss = test.want != nil
+			require.Equal(t, r.expectsLoss, r.Close() != nil)
 
 			r.service.dir = t.TempDir()
 			r.service.cluster = newSerialService(t).cluster
@@ -185,6 +187,7 @@ func TestCloseKeepsADatabaseOnlyIfALossCannotBeRepaired(t *testing.T) {
 // The former owner has only read, so no marker of its own names the last version.
 func TestRepairThatOutlastsItsLeaseHidesNoWrite(t *testing.T) {
 	s := newService(t)
+	s.expectsLoss = true
 	former := s.replica()
 	former.start(acme).write("a", "b", "c").stop()
 	o := former.start(acme)
@@ -229,7 +232,8 @@ func TestRepairGivesUpOnASilentCluster(t *testing.T) {
 	o := r.start(acme).write("a", "b")
 	require.NoError(t, os.Remove(r.dir+"/"+o.tenant.fileName(o.chain[0])))
 	cluster.silent.Store(true)
-	require.NoError(t, r.Close())
+	r.expectsLoss = true
+	require.ErrorContains(t, r.Close(), "is kept in")
 	require.Equal(t, []string{"ab"}, r.keptNotes())
 }
 
@@ -319,4 +323,14 @@ func TestCloseAuditsWithoutRoomForADirectory(t *testing.T) {
 	require.NoError(t, os.WriteFile(filepath.Join(string(o.copy.Dir), "../..", cacheGroup), nil, 0o600))
 	o.stop()
 	require.Equal(t, "ab", r.service.replica().start(acme).notes())
+}
+
+func TestCloseFailsIfItCanNeitherRepairNorKeepADatabase(t *testing.T) {
+	r, store := newService(t).withImpairedStore()
+	r.expectsLoss = true
+	o := r.start(acme).write("a", "b")
+	require.NoError(t, os.Remove(r.dir+"/"+o.tenant.fileName(o.chain[0])))
+	require.NoError(t, os.WriteFile(filepath.Join(string(o.copy.Dir), "../..", cacheGroup), nil, 0o600))
+	store.readOnly.Store(true)
+	require.ErrorContains(t, r.Close(), acme+" could not be kept")
 }
