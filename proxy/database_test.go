@@ -17,6 +17,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
@@ -568,6 +569,72 @@ func TestExitOfTheApplicationRepairsTheStore(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The keys have WebSockets, so they stop only when the application exits.
+func TestExitOfTheApplicationReleasesEachKeyWhenItsDatabaseHasClosed(t *testing.T) {
+	for name, test := range map[string]struct {
+		exit  func(*notesReplica)
+		limit time.Duration // for the slow key
+	}{
+		"shutdown": {func(r *notesReplica) { r.signal() }, 5 * time.Second},
+		"crash":    {func(r *notesReplica) { r.crash(errKilled) }, time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulateNotes(t, func(s *notesService) {
+				owner := s.start()
+				owner.writeToTenants(2, "a")
+				_, _ = owner.openSocket("/t/k0/upgraded")
+				_, _ = owner.openSocket("/t/k1/upgraded")
+				defer owner.objects.hold("list data/k0").release()
+				test.exit(owner)
+				<-owner.running.Done()
+
+				time.Sleep(test.limit / 2)
+				require.True(s, s.isLeased("k0"), "its database is still closing")
+				require.False(s, s.isLeased("k1"))
+				time.Sleep(test.limit)
+				require.False(s, s.isLeased("k0"))
+			})
+		})
+	}
+}
+
+func (s *notesService) isLeased(key string) bool {
+	current, err := s.memory.Get(s.Context(), lease.GetRequest{Key: s.config.Service + "/" + key})
+	require.NoError(s, err)
+	return current.Remaining > 0
+}
+
+// The server may have outlived the command.
+func TestExitThatIsNotProvedReleasesNoKeyWhoseDatabaseHasClosed(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		s.hidesProcesses = true
+		owner := s.start()
+		owner.write("a")
+		owner.crash(errKilled)
+		time.Sleep(s.config.TTL / 2)
+		require.True(s, s.isLeased(acme))
+	})
+}
+
+// Whoever stops a replica may be about to delete its disk.
+func TestShutdownFailsIfItHasKeptTheOnlyCopy(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		owner := s.start()
+		owner.write("a")
+		owner.write("b")
+		s.objects.mu.Lock()
+		stored := maps.Clone(s.objects.objects)
+		s.objects.mu.Unlock()
+		s.loseUpload(2)
+		owner.objects.inject("put data", reject)
+		require.ErrorContains(s, owner.stop(), s.config.Service+"/"+acme+" is kept in "+s.tempDir+"/leasenode-kept-")
+
+		s.objects.mu.Lock()
+		defer s.objects.mu.Unlock()
+		maps.Copy(s.objects.objects, stored) // for the check of the history
+	})
 }
 
 // The marker lets the next owner notice a later loss. A sidecar closes its holder, and releases nothing.

@@ -40,6 +40,8 @@ func (inst *instance) startKey(ctx context.Context, l *holder.Lease, t *tenant) 
 	t.server = inst.server
 	t.unknownToApp = make(chan struct{}, 1)
 	t.cuts.reset()
+	// The proxy shuts its holder down only when the application has stopped its keys or has exited, so that needs no margin.
+	l.MarkWorkDone()
 
 	inst.admission.awaitStart()
 	if inst.leaderOnly && inst.state.load().Phase() >= core.Draining {
@@ -89,7 +91,7 @@ func (inst *instance) startTentatively(ctx context.Context, l *holder.Lease, t *
 // stopKey returns when the application has finished with a key, so that the key can be released. It is
 // the replica's Stop hook, and ignores that hook's timeout.
 //
-// If the instance ends first, the key is abandoned, and not released here.
+// If the instance ends first, the key is abandoned, and the replica does not release it.
 func (inst *instance) stopKey(_ context.Context, l *holder.Lease, t *tenant) error {
 	unbind := context.AfterFunc(l.Context(), inst.noteFenceDuringStop)
 	defer unbind()
@@ -101,6 +103,9 @@ func (inst *instance) stopKey(_ context.Context, l *holder.Lease, t *tenant) err
 		inst.tally.keyStopped()
 	}
 	inst.closeTenant(l.Context(), t)
+	if inst.ended() && t.database != nil {
+		inst.releaseWhenExited(l)
+	}
 	return nil
 }
 

@@ -170,6 +170,20 @@ func databases() []Mutant {
 			Test:    "TestExitOfTheApplicationRepairsTheStore",
 		},
 		{
+			Name:    "database-key-released-without-exit",
+			Rule:    "an abandoned key whose database has closed is released only if the application has exited",
+			Edits:   []Edit{{File: "proxy/database.go", Old: "if !await(r.holding, r.exited) {", New: "if false {"}},
+			Package: "./proxy",
+			Test:    "TestExitThatIsNotProvedReleasesNoKeyWhoseDatabaseHasClosed",
+		},
+		{
+			Name:    "database-kept-copy-erased-by-another-cluster",
+			Rule:    "an erasure deletes no kept copy of another cluster's service",
+			Edits:   []Edit{{File: tenantdb + "/kept.go", Old: "if l.Cluster == p.cluster {", New: "if true {"}},
+			Package: "./" + tenantdb,
+			Test:    "TestFloorCoversOnlyTheCopiesOfItsOwnService",
+		},
+		{
 			Name:    "database-repaired-after-erasure",
 			Rule:    "erased files are not uploaded again, even if the lease has not heard of the erasure",
 			Edits:   []Edit{{File: tenantdb + "/vanished.go", Old: " || !oldest.After(d.manager.floor(d.lease.Key()))", New: ""}},
