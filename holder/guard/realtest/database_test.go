@@ -5,6 +5,8 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"os"
+	"os/user"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -21,6 +23,7 @@ type database struct {
 	dialect sqlguard.Dialect
 	open    func() (*sql.DB, error)
 	source  string // the connection string; PostgreSQL only
+	dir     string // the directory of the socket; PostgreSQL only
 	// levels are the isolation levels of its transactions.
 	levels []sql.IsolationLevel
 	// put sets the value of a key.
@@ -37,24 +40,51 @@ func postgreSQL(t testing.TB) database {
 	path := findBinary(t, "postgres", "/usr/lib/postgresql/*/bin")
 	s := newServer(t)
 	data := filepath.Join(s.dir, "data")
-	s.run(t, filepath.Join(filepath.Dir(path), "initdb"), "--pgdata", data, "--username", "test", "--auth", "trust", "--no-sync")
+	s.run(t, filepath.Join(filepath.Dir(path), "initdb"), "--pgdata", data, "--username", "test", "--auth", "trust", "-N")
 	source := fmt.Sprintf("host=%s user=test dbname=postgres", s.dir)
 	d := database{
 		dialect: sqlguard.PostgreSQL,
 		source:  source,
+		dir:     s.dir,
 		open:    func() (*sql.DB, error) { return sql.Open("pgx", source) },
 		levels:  []sql.IsolationLevel{sql.LevelReadCommitted, sql.LevelRepeatableRead, sql.LevelSerializable},
 		put:     `INSERT INTO data (name, value) VALUES ($1, $2) ON CONFLICT (name) DO UPDATE SET value = excluded.value`,
 		get:     `SELECT value FROM data WHERE name = $1`,
 	}
-	s.start(t, d.ping, path, "-D", data, "-k", s.dir, "-c", "listen_addresses=")
+	s.start(t, d.ping, path, "-D", data, "-k", s.dir, "-c", "listen_addresses=", "-c", "max_connections=300")
 	d.migrate(t, `CREATE TABLE data (name text PRIMARY KEY, value text)`)
 	return d
 }
 
+// behindPgBouncer returns the PostgreSQL database d behind a new PgBouncer, which assigns one of its poolSize
+// connections to each transaction.
+func (d database) behindPgBouncer(t testing.TB) database {
+	path := findBinary(t, "pgbouncer", "/usr/sbin")
+	s := newServer(t)
+	config := filepath.Join(s.dir, "pgbouncer.ini")
+	text := fmt.Sprintf("[databases]\npostgres = host=%s user=test\n[pgbouncer]\n"+
+		"unix_socket_dir = %s\nlisten_port = 5432\nauth_type = any\npool_mode = transaction\ndefault_pool_size = %d\n",
+		d.dir, s.dir, poolSize)
+	if err := os.WriteFile(config, []byte(text), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	// Prepared statements belong to one connection of the pool.
+	source := fmt.Sprintf("host=%s user=test dbname=postgres default_query_exec_mode=exec", s.dir)
+	d.source, d.dir = source, s.dir
+	d.open = func() (*sql.DB, error) { return sql.Open("pgx", source) }
+	s.start(t, d.ping, path, config)
+	return d
+}
+
+// mySQL starts the first mysqld on PATH, which can be Oracle's or MariaDB's.
 func mySQL(t testing.TB) database {
 	path := findBinary(t, "mysqld", "/usr/sbin")
 	s := newServer(t)
+	s.as = nil // the binary can be in a home directory; --user lets it run as root
+	me, err := user.Current()
+	if err != nil {
+		t.Fatal(err)
+	}
 	data := filepath.Join(s.dir, "data")
 	socket := filepath.Join(s.dir, "socket")
 	version, output := s.command(t.Context(), path, "--version")
@@ -62,10 +92,12 @@ func mySQL(t testing.TB) database {
 		t.Fatalf("%v: %s", err, output)
 	}
 	t.Logf("%s", output)
+	flags := []string{"--no-defaults", "--datadir=" + data, "--user=" + me.Username}
 	if strings.Contains(output.String(), "MariaDB") {
-		s.run(t, findBinary(t, "mariadb-install-db"), "--no-defaults", "--datadir="+data, "--auth-root-authentication-method=normal")
+		s.run(t, findBinary(t, "mariadb-install-db"), append(flags, "--auth-root-authentication-method=normal")...)
 	} else {
-		s.run(t, path, "--no-defaults", "--initialize-insecure", "--datadir="+data)
+		flags = append(flags, "--mysqlx=0") // its socket would be shared by all servers
+		s.run(t, path, append(flags, "--initialize-insecure")...)
 	}
 	d := database{
 		dialect: sqlguard.MySQL,
@@ -81,7 +113,7 @@ func mySQL(t testing.TB) database {
 		put:    `INSERT INTO data (name, value) VALUES (?, ?) ON DUPLICATE KEY UPDATE value = VALUES(value)`,
 		get:    `SELECT value FROM data WHERE name = ?`,
 	}
-	s.start(t, d.ping, path, "--no-defaults", "--datadir="+data, "--socket="+socket, "--skip-networking", "--pid-file="+filepath.Join(s.dir, "pid"))
+	s.start(t, d.ping, path, append(flags, "--socket="+socket, "--skip-networking", "--pid-file="+filepath.Join(s.dir, "pid"))...)
 	d.migrate(t, `CREATE TABLE data (name varbinary(512) PRIMARY KEY, value varbinary(512)) ENGINE=InnoDB`)
 	return d
 }

@@ -7,6 +7,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -25,8 +26,10 @@ import (
 const (
 	// idleLimit is the limit that the PostgreSQL statement sets.
 	idleLimit = 30 * time.Second
-	// successorTimeout leaves a busy machine time to apply that limit.
-	successorTimeout = 2 * idleLimit
+	// staleLimit is its limit for a transaction with a stale token.
+	staleLimit = time.Second
+	// successorTimeout leaves a busy machine time to apply those limits.
+	successorTimeout = 3 * idleLimit
 	// poolSize is PgBouncer's default.
 	poolSize = 20
 )
@@ -40,21 +43,11 @@ func TestFrozenOwnerInPostgreSQL(t *testing.T) {
 	defer subtests.Wait()
 	run := func(name string, test func(*testing.T)) { subtests.Go(func() { t.Run(name, test) }) }
 
-	run("pool with the default limit", func(t *testing.T) { testFrozenPool(t, d, "0") })
-	run("pool with its own limit", func(t *testing.T) { testFrozenPool(t, d, "10s") })
-	run("healthy pool", func(t *testing.T) { testHealthyPool(t, d) })
-	run("wait counts against a longer setting", func(t *testing.T) {
-		key := rand.Text()
-		first := d.begin(t, d.session(t), key)
-		conn := d.session(t, "SET idle_in_transaction_session_timeout = '1h'")
-		var holder sync.WaitGroup
-		defer holder.Wait()
-		holder.Go(func() {
-			_, err := first.ExecContext(t.Context(), "SELECT pg_sleep(10)")
-			assert.NoError(t, errors.Join(err, first.Commit()))
-		})
-		require.Less(t, idleSetting(t, d.begin(t, conn, key)), time.Hour-time.Second)
-	})
+	run("pool with the default limit", func(t *testing.T) { testFrozenPool(t, d, d, "0") })
+	run("pool with its own limit", func(t *testing.T) { testFrozenPool(t, d, d, "10s") })
+	run("pool that fills PgBouncer", func(t *testing.T) { testFrozenPool(t, d, d.behindPgBouncer(t), "10s") })
+	run("healthy pool", func(t *testing.T) { testHealthyPool(t, d, d) })
+	run("healthy pool behind PgBouncer", func(t *testing.T) { testHealthyPool(t, d, d.behindPgBouncer(t)) })
 	run("longer setting wins", func(t *testing.T) {
 		tx := d.begin(t, d.session(t, "SET idle_in_transaction_session_timeout = '1h'"), rand.Text())
 		_, err := d.session(t).ExecContext(t.Context(), "SELECT pg_sleep($1)", idleLimit.Seconds()+1)
@@ -74,10 +67,8 @@ func TestFrozenOwnerInPostgreSQL(t *testing.T) {
 			key := rand.Text()
 			for range 5 { // PostgreSQL can switch to a generic plan after five executions
 				for _, end := range []func(*sql.Tx) error{(*sql.Tx).Commit, (*sql.Tx).Rollback} {
-					began := time.Now()
 					tx := d.begin(t, conn, key)
-					during := idleSetting(t, tx)
-					require.InDelta(t, cmp.Or(before, idleLimit), during, float64(time.Since(began)+time.Millisecond))
+					require.Equal(t, cmp.Or(before, idleLimit), idleSetting(t, tx))
 					require.NoError(t, end(tx))
 					require.Equal(t, before, idleSetting(t, conn))
 				}
@@ -89,32 +80,33 @@ func TestFrozenOwnerInPostgreSQL(t *testing.T) {
 	})
 }
 
-// testFrozenPool freezes an owner with one transaction that has the row, and the rest of its pool waiting for it. setting
-// is the owner's idle_in_transaction_session_timeout.
-func testFrozenPool(t *testing.T, d database, setting string) {
+// testFrozenPool freezes an owner with one transaction that has the row, and the rest of its pool waiting for it. The
+// owners connect to via, which is d or a pooler. setting is the frozen one's idle_in_transaction_session_timeout.
+func testFrozenPool(t *testing.T, d, via database, setting string) {
 	key := rand.Text()
 	var checks sync.WaitGroup
 	defer checks.Wait()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 
-	var pool []*sql.Conn
+	var pool []*sql.Tx
 	for range poolSize {
-		pool = append(pool, d.session(t, "SET application_name = '"+key+"'", "SET idle_in_transaction_session_timeout = '"+setting+"'"))
+		pool = append(pool, beginWith(t, via.session(t),
+			"SET LOCAL application_name = '"+key+"'", "SET LOCAL idle_in_transaction_session_timeout = '"+setting+"'"))
 	}
-	successor := table{d, d.connect(t), sql.LevelDefault}
+	successor := table{d, via.connect(t), sql.LevelDefault}
+	observer := d.session(t)
 	sessions := func(condition string) (n int) {
 		query := "SELECT count(*) FROM pg_stat_activity WHERE application_name = $1 AND " + condition
-		require.NoError(t, successor.db.QueryRowContext(t.Context(), query, key).Scan(&n))
+		require.NoError(t, observer.QueryRowContext(t.Context(), query, key).Scan(&n))
 		return n
 	}
 
-	frozen := d.begin(t, pool[0], key)
+	frozen := pool[0]
+	require.NoError(t, d.dialect.Check(ctx, frozen, guard.Token{Key: key, Epoch: 1}))
 	_, err := frozen.ExecContext(ctx, d.put, key, "1")
 	require.NoError(t, err)
-	for _, conn := range pool[1:] {
-		tx, err := conn.BeginTx(t.Context(), nil)
-		require.NoError(t, err)
+	for _, tx := range pool[1:] {
 		// The frozen owner does not act on the result.
 		checks.Go(func() { _ = d.dialect.Check(ctx, tx, guard.Token{Key: key, Epoch: 1}) })
 	}
@@ -139,31 +131,44 @@ func testFrozenPool(t *testing.T, d database, setting string) {
 	require.EqualValues(t, 2, successor.stamped(t, key))
 }
 
-// testHealthyPool queues a pool's transactions behind a slow one, for as long as the limit that half of them have set.
-// Some are then idle for longer than the 1 s that always remains of a limit.
-func testHealthyPool(t *testing.T, d database) {
+// testHealthyPool runs several rounds of a pool's transactions, of which the first queues behind a statement that takes
+// longer than idleLimit. Each must keep its whole limit, and some are idle for longer than a stale one may be.
+func testHealthyPool(t *testing.T, d, via database) {
+	const rounds = 3
 	key := rand.Text()
-	clock := d.session(t)
-	slow := d.begin(t, d.session(t), key)
+	clock := d.connect(t)
+	work := func(tx *sql.Tx, limit, idle time.Duration) error {
+		defer func() { _ = tx.Rollback() }()
+		_, setErr := tx.ExecContext(t.Context(), fmt.Sprint("SET LOCAL idle_in_transaction_session_timeout = ", limit.Milliseconds()))
+		checkErr := d.dialect.Check(t.Context(), tx, guard.Token{Key: key, Epoch: 1})
+		var same bool
+		limitErr := tx.QueryRowContext(t.Context(), "SELECT current_setting('idle_in_transaction_session_timeout') = $1",
+			cmp.Or(limit, idleLimit).String()).Scan(&same)
+		assert.True(t, same, "the transaction has its whole limit")
+		_, idleErr := clock.ExecContext(t.Context(), "SELECT pg_sleep($1)", idle.Seconds())
+		_, putErr := tx.ExecContext(t.Context(), d.put, key, "1")
+		return errors.Join(setErr, checkErr, limitErr, idleErr, putErr, tx.Commit())
+	}
+
+	slow := d.begin(t, via.session(t), key)
 	var workers sync.WaitGroup
 	defer workers.Wait()
 	for i := range poolSize {
-		conn := d.session(t, fmt.Sprintf("SET idle_in_transaction_session_timeout = '%ds'", i%2*10))
+		conn := via.session(t)
+		var idle time.Duration
+		if i < 3 {
+			idle = staleLimit * 3 / 2
+		}
 		workers.Go(func() {
-			tx, err := conn.BeginTx(t.Context(), nil)
-			if !assert.NoError(t, err) {
-				return
+			for range rounds {
+				tx, err := conn.BeginTx(t.Context(), nil)
+				if assert.NoError(t, err) {
+					assert.NoError(t, work(tx, time.Duration(i%2)*20*time.Second, idle))
+				}
 			}
-			checkErr := d.dialect.Check(t.Context(), tx, guard.Token{Key: key, Epoch: 1})
-			var idleErr error
-			if i < 4 {
-				_, idleErr = clock.ExecContext(t.Context(), "SELECT pg_sleep(1.5)")
-			}
-			_, putErr := tx.ExecContext(t.Context(), d.put, key, "1")
-			assert.NoError(t, errors.Join(checkErr, idleErr, putErr, tx.Commit()))
 		})
 	}
-	_, err := slow.ExecContext(t.Context(), "SELECT pg_sleep(10)")
+	_, err := slow.ExecContext(t.Context(), "SELECT pg_sleep($1)", idleLimit.Seconds()+1)
 	require.NoError(t, errors.Join(err, slow.Commit()))
 }
 
@@ -181,11 +186,14 @@ func TestFrozenOwnerInMySQL(t *testing.T) {
 		require.ErrorIs(t, err, &mysql.MySQLError{Number: 1205})
 		require.Regexp(t, "paused owner.*idle_transaction_timeout.*wait_timeout", err.Error())
 	})
-	for _, setting := range []string{"wait_timeout", "idle_transaction_timeout"} {
+	settings := []string{"wait_timeout"}
+	var version string
+	require.NoError(t, d.session(t).QueryRowContext(t.Context(), "SELECT version()").Scan(&version))
+	if strings.Contains(version, "MariaDB") {
+		settings = append(settings, "idle_transaction_timeout")
+	}
+	for _, setting := range settings {
 		t.Run("successor commits with "+setting, func(t *testing.T) {
-			if _, err := d.session(t).ExecContext(t.Context(), "SELECT @@"+setting); err != nil {
-				t.Skipf("only MariaDB has this setting: %v", err)
-			}
 			testSuccessorCommits(t, d, d.session(t, "SET SESSION "+setting+" = 3"))
 		})
 	}
@@ -225,6 +233,18 @@ func (d database) begin(t *testing.T, conn *sql.Conn, key string) *sql.Tx {
 	tx, err := conn.BeginTx(t.Context(), nil)
 	require.NoError(t, err)
 	require.NoError(t, d.dialect.Check(t.Context(), tx, guard.Token{Key: key, Epoch: 1}))
+	return tx
+}
+
+// beginWith returns a transaction in which the statements have run. It is rolled back when the test ends.
+func beginWith(t *testing.T, conn *sql.Conn, statements ...string) *sql.Tx {
+	t.Helper()
+	tx, err := conn.BeginTx(t.Context(), nil)
+	require.NoError(t, err)
+	for _, statement := range statements {
+		_, err := tx.ExecContext(t.Context(), statement)
+		require.NoError(t, err)
+	}
 	return tx
 }
 

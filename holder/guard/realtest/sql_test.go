@@ -6,7 +6,9 @@ import (
 	"crypto/rand"
 	"database/sql"
 	"errors"
+	"fmt"
 	"math"
+	"regexp"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -57,6 +59,7 @@ func TestDatabases(t *testing.T) {
 	for name, start := range databases() {
 		t.Run(name, func(t *testing.T) {
 			d := start(t)
+			t.Run("epoch as a string", func(t *testing.T) { testEpochAsString(t, d) })
 			for _, level := range d.levels {
 				t.Run(level.String(), func(t *testing.T) {
 					a := table{d, d.connect(t), level}
@@ -108,6 +111,48 @@ func testOlderTokenIsRejected(t *testing.T, a, b table) {
 		require.NoError(t, a.stamp(t, key, epoch))
 		b.requireNewest(t, key, epoch)
 		a, b = b, a
+	}
+}
+
+// A header or an environment variable has the epoch as a string. Some drivers send that as an argument, and others put
+// it into the statement, in quotes. It must be compared as a number, and not as text or as a float64.
+func testEpochAsString(t *testing.T, d database) {
+	conn := d.session(t)
+	placeholder := regexp.MustCompile(`\?|\$[12]`)
+	newest := func(inQuotes bool, key string, epoch uint64) (result uint64) {
+		statement, args := d.dialect.Statement(), []any{key, strconv.FormatUint(epoch, 10)}
+		if d.dialect == sqlguard.MySQL {
+			args = append(args, args[1])
+		}
+		if inQuotes {
+			values := args
+			statement = placeholder.ReplaceAllStringFunc(statement, func(name string) string {
+				value := values[0]
+				if name == "?" {
+					values = values[1:]
+				} else if name == "$2" {
+					value = values[1]
+				}
+				return fmt.Sprintf("'%s'", value)
+			})
+			args = nil
+		}
+		if d.dialect == sqlguard.MySQL {
+			_, err := conn.ExecContext(t.Context(), statement, args...)
+			require.NoError(t, err)
+			statement, args = "SELECT LAST_INSERT_ID()", nil
+		}
+		require.NoError(t, conn.QueryRowContext(t.Context(), statement, args...).Scan(&result))
+		return result
+	}
+
+	for _, inQuotes := range []bool{false, true} {
+		require.EqualValues(t, lease.MaxEpoch, newest(inQuotes, rand.Text(), lease.MaxEpoch), "a new row")
+		key := rand.Text()
+		for _, epoch := range []uint64{9, 10, 100, 1_800_000_000_000_001, 1<<53 + 1, lease.MaxEpoch} {
+			require.Equal(t, epoch, newest(inQuotes, key, epoch), "in quotes: %t", inQuotes)
+			require.Equal(t, epoch, newest(inQuotes, key, epoch-1), "in quotes: %t", inQuotes)
+		}
 	}
 }
 
