@@ -53,7 +53,7 @@ func TestClientsRereadTheirToken(t *testing.T) {
 	issuer := issuertest.Start(t)
 	dir := newAuthority(t)
 	policy := filepath.Join(dir, "policy.yaml")
-	require.NoError(t, os.WriteFile(policy, []byte("rules: [{identities: [w1], permissions: [hold, read], keys: ['*']}]\n"+issuer.Policy), 0o600))
+	require.NoError(t, os.WriteFile(policy, []byte("rules: [{identities: ['ci:w1'], permissions: [hold, read], keys: ['*']}]\n"+issuer.Policy), 0o600))
 	// run starts a node and runs a client for three token lifetimes.
 	run := func(name string, command func(t *testing.T, url, seconds string) *exec.Cmd) {
 		t.Run(name, func(t *testing.T) {
@@ -61,7 +61,7 @@ func TestClientsRereadTheirToken(t *testing.T) {
 			t.Setenv("LEASENODE_TLS_CA", files.CA)
 			t.Setenv("NODE_EXTRA_CA_CERTS", files.CA)
 			try := func(lifetime time.Duration) ([]byte, error) {
-				t.Setenv("LEASENODE_TOKEN_FILE", issuer.Project("w1", lifetime))
+				t.Setenv("LEASENODE_TOKEN_FILE", issuer.Project("ci:w1", lifetime))
 				return command(t, "https://"+cluster.Nodes[0].APIAddr, fmt.Sprint(3*lifetime.Seconds())).CombinedOutput()
 			}
 			out, err := try(4 * time.Second)

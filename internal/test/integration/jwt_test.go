@@ -23,19 +23,24 @@ import (
 
 // These tests authenticate clients with JWTs from a fake issuer. They use these helpers from other files:
 //
-//	policy                       the initial policy: "client" may use all keys, and "worker-1" those under orders/
+//	policy                       the rules for the identities of certificates, such as "client"
 //	c.write(text)                replaces the policy file, which the nodes then reload
 //	c.policies()                 the hash of each node's policy
 //	calls()                      sample requests of worker-1, by name
 //	issuer.Token(identity, d)    a token that expires after d
 //	issuer.Project(identity, d)  the path of a token file that is rotated, as Kubernetes does
 
+// jwtPolicy adds the rules for the subjects of tokens.
+const jwtPolicy = policy + `  - {identities: ["ci:client"], permissions: [hold, read], keys: ["*"]}
+  - {identities: ["ci:worker-1"], permissions: [hold, read], keys: ["orders/*"]}
+`
+
 // startWithIssuer starts a cluster that trusts issuer. The test fails if a node logs a JWT, which
 // is recognized by "eyJ", the start of its encoded header.
 func startWithIssuer(t *testing.T, issuer *issuertest.Issuer, nodes int) *policyCluster {
 	t.Helper()
 	c := newPolicyCluster(t, nodes)
-	c.write(policy + issuer.Policy)
+	c.write(jwtPolicy + issuer.Policy)
 	c.startAll()
 	c.leader()
 	t.Cleanup(func() {
@@ -77,9 +82,10 @@ func TestJWTAuthenticatesDuringIssuerOutage(t *testing.T) {
 			code   lease.Code
 			status int
 		}{
-			issuer.Token("worker-1", time.Hour):    {"", http.StatusOK},
-			issuer.Token("nobody", time.Hour):      {lease.CodeForbidden, http.StatusForbidden},
-			issuer.Token("worker-1", -time.Second): {lease.CodeUnauthenticated, http.StatusUnauthorized},
+			issuer.Token("ci:worker-1", time.Hour):    {"", http.StatusOK},
+			issuer.Token("worker-1", time.Hour):       {lease.CodeUnauthenticated, http.StatusUnauthorized}, // a certificate's name
+			issuer.Token("ci:nobody", time.Hour):      {lease.CodeForbidden, http.StatusForbidden},
+			issuer.Token("ci:worker-1", -time.Second): {lease.CodeUnauthenticated, http.StatusUnauthorized},
 		} {
 			worker := c.withToken(client.WithToken(token))
 			for _, name := range []string{"list", "get", "watch"} {
@@ -95,7 +101,7 @@ func TestJWTAuthenticatesDuringIssuerOutage(t *testing.T) {
 	check("at first")
 	issuer.Hangs.Store(true)
 	before := c.policies()[0]
-	c.write(policy + issuer.Policy + "# changed\n")
+	c.write(jwtPolicy + issuer.Policy + "# changed\n")
 	c.eventually("the policy is reloaded", func(context.Context) bool { return c.policies()[0] != before })
 	check("after a reload")
 	c.Stop(0)
@@ -109,7 +115,7 @@ func TestJWTIsUnavailableUntilTheNodeHasKeys(t *testing.T) {
 	issuer.Fails.Store(true)
 	c := startWithIssuer(t, issuer, 1)
 	c.eventually("the failure is logged", func(context.Context) bool { return strings.Contains(c.log.String(), "HTTP status 403") })
-	if got := c.statusWithToken(c.APIs[0]+"/v1/status", issuer.Token("worker-1", time.Hour)); got != http.StatusServiceUnavailable {
+	if got := c.statusWithToken(c.APIs[0]+"/v1/status", issuer.Token("ci:worker-1", time.Hour)); got != http.StatusServiceUnavailable {
 		t.Errorf("GET /v1/status = %d, want 503", got)
 	}
 }
@@ -125,7 +131,7 @@ func TestJWTExpiryStopsOnlyClientsThatDoNotRotate(t *testing.T) {
 	const lifetime = 4 * time.Second
 	issuer := issuertest.Start(t)
 	c := startWithIssuer(t, issuer, 3)
-	worker := c.withToken(client.WithTokenFile(issuer.Project("client", lifetime)))
+	worker := c.withToken(client.WithTokenFile(issuer.Project("ci:client", lifetime)))
 	// The lease outlasts a stall of 8 s, but not the test, if renewals end with the first token.
 	config := holder.Config{Owner: "a", TTL: 3 * lifetime, RenewInterval: time.Second}
 	config.OnChange = func(change holder.Change) {
@@ -143,7 +149,7 @@ func TestJWTExpiryStopsOnlyClientsThatDoNotRotate(t *testing.T) {
 	var running sync.WaitGroup
 	defer running.Wait()
 	end := time.Now().Add(4 * lifetime)
-	stale := c.withToken(client.WithToken(issuer.Token("client", lifetime)))
+	stale := c.withToken(client.WithToken(issuer.Token("ci:client", lifetime)))
 	running.Go(func() {
 		err := watchUntilOwnedBy(ctx, stale, "k", "b")
 		assert.Equal(t, lease.CodeUnauthenticated, lease.CodeOf(err), "watch with one token: %v", err)

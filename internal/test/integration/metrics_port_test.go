@@ -57,7 +57,7 @@ const (
 )
 
 // prometheusPolicy continues policy, in which "reader" may only read keys, and "operator" has only "admin".
-const prometheusPolicy = `  - identities: [prometheus]
+const prometheusPolicy = `  - identities: [prometheus, "ci:prometheus"]
     permissions: [metrics]
 tokens:
   - identity: prometheus
@@ -135,17 +135,17 @@ func (p *metricsPort) checkStaticTokens() {
 
 func (p *metricsPort) checkJWTs(issuer *issuertest.Issuer) {
 	p.cluster.eventually("a JWT is accepted", func(context.Context) bool {
-		code, _ := p.get(httpCredentials{token: issuer.Token("prometheus", time.Hour)}, metricsPagePath)
+		code, _ := p.get(httpCredentials{token: issuer.Token("ci:prometheus", time.Hour)}, metricsPagePath)
 		return code == http.StatusOK
 	})
 
-	expired := issuer.Token("prometheus", -time.Hour)
+	expired := issuer.Token("ci:prometheus", -time.Hour)
 	p.expect(httpCredentials{token: expired}, statusByPage{metricsPagePath: http.StatusUnauthorized})
 
 	// The issuer signs with a new key, which the node cannot fetch. So it cannot tell whether the token is valid.
 	issuer.Hangs.Store(true)
 	issuer.Rotate()
-	unverifiable := issuer.Token("prometheus", time.Hour)
+	unverifiable := issuer.Token("ci:prometheus", time.Hour)
 	p.expect(httpCredentials{token: unverifiable}, statusByPage{metricsPagePath: http.StatusServiceUnavailable})
 }
 

@@ -30,6 +30,7 @@ func Table() []Mutant {
 		sessionStates(),
 		holderCore(),
 		holderShutdowns(),
+		tokenSubjects(),
 		edges(),
 		overlappedWrites(),
 		guards(),

@@ -35,7 +35,7 @@ func policyWithIssuers(t testing.TB, section string) (*access.Policy, *prometheu
 	issuers, err := jwtauth.New(t.TempDir(), hclog.NewNullLogger(), registry)
 	require.NoError(t, err)
 	t.Cleanup(issuers.Close)
-	p, err := access.Parse([]byte("rules: [{identities: [a], permissions: [admin]}]\n" + section))
+	p, err := access.Parse([]byte("rules: [{identities: ['ci:a'], permissions: [admin]}]\n" + section))
 	require.NoError(t, err)
 	return issuers.Apply(p), registry
 }
@@ -57,7 +57,7 @@ func TestInvalidTokensAreRejected(t *testing.T) {
 	_, section := writeJWKS(t, issuer.URL, issuer.JWKS())
 	p, _ := policyWithIssuers(t, section)
 	changed := func(change func(*jwt.Claims)) string {
-		claims := issuer.Claims("a", time.Hour)
+		claims := issuer.Claims("ci:a", time.Hour)
 		change(&claims)
 		return issuer.Sign(claims, jose.ES256, issuer.Key())
 	}
@@ -69,9 +69,9 @@ func TestInvalidTokensAreRejected(t *testing.T) {
 		t.Errorf("%v allocations: the result is not cached", n)
 	}
 	parts := strings.Split(valid, ".") // the header, the claims and the signature
-	other := strings.Split(issuer.Token("b", time.Hour), ".")
+	other := strings.Split(issuer.Token("ci:b", time.Hour), ".")
 	for name, token := range map[string]string{
-		"expired":   issuer.Token("a", -time.Second),
+		"expired":   issuer.Token("ci:a", -time.Second),
 		"no expiry": changed(func(c *jwt.Claims) { c.Expiry = nil }),
 		"not valid yet": changed(func(c *jwt.Claims) {
 			c.NotBefore = jwt.NewNumericDate(time.Now().Add(2 * time.Minute))
@@ -81,14 +81,14 @@ func TestInvalidTokensAreRejected(t *testing.T) {
 		"wrong issuer":    changed(func(c *jwt.Claims) { c.Issuer += "/other" }),
 		"too large":       changed(func(c *jwt.Claims) { c.ID = strings.Repeat("a", 16<<10) }),
 		"empty subject":   issuer.Token("", time.Hour),
-		"long subject":    issuer.Token(strings.Repeat("a", 513), time.Hour),
+		"long subject":    issuer.Token(strings.Repeat(":", 513), time.Hour),
 		"URI subject":     issuer.Token("spiffe://example.org/a", time.Hour),
-		"address subject": issuer.Token("@10.0.0.1/32", time.Hour),
-		"two lines":       issuer.Token("a\nb", time.Hour),
+		"address subject": issuer.Token("@2001:db8::/64", time.Hour),
+		"two lines":       issuer.Token("ci:a\nb", time.Hour),
 		"unsigned":        base64.RawURLEncoding.EncodeToString([]byte(`{"alg":"none"}`)) + "." + parts[1] + ".",
 		"no signature":    parts[0] + "." + parts[1] + ".",
 		"other claims":    parts[0] + "." + other[1] + "." + parts[2],
-		"HMAC": issuer.Sign(issuer.Claims("a", time.Hour), jose.HS256, jose.JSONWebKey{
+		"HMAC": issuer.Sign(issuer.Claims("ci:a", time.Hour), jose.HS256, jose.JSONWebKey{
 			Key:   issuer.JWKS(),
 			KeyID: issuer.Key().KeyID,
 		}),
@@ -98,6 +98,23 @@ func TestInvalidTokensAreRejected(t *testing.T) {
 			t.Errorf("%s: login = %q, want UNAUTHENTICATED", name, code)
 		}
 	}
+}
+
+// The names of certificates and static tokens, such as "admin", are usually single words.
+func TestSubjectCannotPassForCertificate(t *testing.T) {
+	issuer := issuertest.Start(t)
+	_, section := writeJWKS(t, issuer.URL, issuer.JWKS())
+	unprefixed, _ := policyWithIssuers(t, section)
+	prefixed, _ := policyWithIssuers(t, section+"    identity_prefix: 'ci:'")
+	for _, subject := range []string{"admin", "admin@example.org", "spiffe://example.org/admin"} {
+		credentials := access.Credentials{Token: issuer.Token(subject, time.Hour)}
+		err := unprefixed.Check(credentials, access.Requirement{})
+		require.ErrorIs(t, err, lease.ErrUnauthenticated, subject)
+		assert.ErrorContains(t, err, "identity_prefix", subject)
+		assert.Equal(t, "ci:"+subject, prefixed.Identity(credentials))
+	}
+	const serviceAccount = "system:serviceaccount:orders:app"
+	assert.Equal(t, serviceAccount, unprefixed.Identity(access.Credentials{Token: issuer.Token(serviceAccount, time.Hour)}))
 }
 
 // Each issuer's identities get its prefix, and a key of the second issuer cannot sign for the first. An empty identity
@@ -139,7 +156,7 @@ func TestKeyFileIsReloaded(t *testing.T) {
 			require.NoError(t, os.WriteFile(path, text, 0o600))
 			time.Sleep(3 * time.Second) // the file is read every 2 s
 		}
-		old := issuer.Token("a", time.Hour)
+		old := issuer.Token("ci:a", time.Hour)
 		control := access.NewControl(p)
 		watch, release, err := control.While(t.Context(), access.Credentials{Token: old}, access.Requirement{})
 		require.NoError(t, err)
@@ -156,7 +173,7 @@ func TestKeyFileIsReloaded(t *testing.T) {
 
 		// A token with the new key is "unavailable" until the file has that key.
 		issuer.Rotate()
-		current := issuer.Token("a", time.Minute)
+		current := issuer.Token("ci:a", time.Minute)
 		assert.Equal(t, lease.CodeUnavailable, login(p, current))
 		replace(issuer.JWKS())
 		assert.Empty(t, login(p, current))
@@ -182,17 +199,17 @@ func TestUnknownKeysAreFetchedAtALimitedRate(t *testing.T) {
 	issuer := issuertest.Start(t)
 	began := time.Now()
 	p, _ := policyWithIssuers(t, issuer.Policy)
-	old := issuer.Token("a", time.Hour)
+	old := issuer.Token("ci:a", time.Hour)
 	polltest.Eventually(t, 30*time.Second, "the key is fetched", func() bool { return login(p, old) == "" })
 	issuer.Rotate()
 	polltest.Eventually(t, 30*time.Second, "the new key is fetched", func() bool {
 		for range 50 {
-			login(p, issuer.Sign(issuer.Claims("a", time.Hour), jose.ES256, jose.JSONWebKey{
+			login(p, issuer.Sign(issuer.Claims("ci:a", time.Hour), jose.ES256, jose.JSONWebKey{
 				Key:   issuer.Key().Key,
 				KeyID: rand.Text(),
 			}))
 		}
-		return login(p, issuer.Token("a", time.Hour)) == ""
+		return login(p, issuer.Token("ci:a", time.Hour)) == ""
 	})
 	if got, limit := issuer.Fetches.Load(), 1+int64(time.Since(began)/(2*time.Second)); got > limit {
 		t.Errorf("%d fetches, want at most %d", got, limit)
@@ -206,7 +223,7 @@ func BenchmarkCachedToken(b *testing.B) {
 	issuer := issuertest.Start(b)
 	_, section := writeJWKS(b, issuer.URL, issuer.JWKS())
 	p, _ := policyWithIssuers(b, section)
-	token := issuer.Token(strings.Repeat("a", 512), time.Hour) // about the size of a service-account token
+	token := issuer.Token(strings.Repeat(":", 512), time.Hour) // about the size of a service-account token
 	for b.Loop() {
 		if code := login(p, token); code != "" {
 			b.Fatalf("login with a valid token = %q, want success", code)

@@ -51,7 +51,11 @@ type rejection string
 func (r rejection) Error() string { return "unauthenticated: the token " + string(r) }
 func (rejection) Unwrap() error   { return lease.ErrUnauthenticated }
 
-const errSignature rejection = "is not signed by a key of its issuer"
+const (
+	errSignature          rejection = "is not signed by a key of its issuer"
+	errSubjectNeedsPrefix rejection = "has a subject that could be the name of a certificate: " +
+		"in the policy, give its issuer an identity_prefix, and add that prefix to the identities in its rules"
+)
 
 // verifier checks the tokens of clients against the issuers of one policy. It is called for every request, so it
 // caches its results, by the SHA-256 of the token.
@@ -104,9 +108,9 @@ func (v *verifier) Verify(token string, digest [sha256.Size]byte) (string, error
 	config := &oidc.Config{ClientID: issuer.Audience, SupportedSigningAlgs: []string{header.Algorithm}}
 	t, err := oidc.NewVerifier(issuer.URL, &candidates, config).Verify(context.Background(), token)
 	if err == nil {
-		identity := issuer.IdentityPrefix + t.Subject
-		if !validSubject(t.Subject, issuer) {
-			return "", rejection("has a subject that cannot be an identity")
+		identity, err := identityOf(t.Subject, issuer)
+		if err != nil {
+			return "", err
 		}
 		v.valid.Add(digest, verified{identity: identity, expiry: t.Expiry, source: s, keysDigest: set.digest})
 		return identity, nil
@@ -176,15 +180,22 @@ func (v *verifier) screen(token string) (issuer access.Issuer, header jose.Heade
 	return issuer, header, err
 }
 
-// validSubject reports whether a token's subject can serve as an identity. An issuer must not be able to impersonate
-// the clients that are identified in other ways. So without an IdentityPrefix, these subjects are rejected:
+// identityOf returns the identity of a token with that subject. An issuer must not be able to impersonate the clients
+// that are identified in other ways. So without an IdentityPrefix, these subjects are rejected:
 //
+//	admin                  has no colon, like the name of a certificate or a static token
 //	spiffe://example/app   looks like the URI in a certificate
-//	@10.0.0.1/32           looks like the address of a client without credentials (see flow.IsIdentity)
-func validSubject(subject string, issuer access.Issuer) bool {
-	if issuer.IdentityPrefix == "" && strings.Contains(subject, "://") {
-		return false
-	}
+//	@2001:db8::/64         looks like the address of a client without credentials (see flow.IsIdentity)
+func identityOf(subject string, issuer access.Issuer) (string, error) {
+	identity := issuer.IdentityPrefix + subject
 	wellFormed := subject != "" && len(subject) <= maxSubjectBytes && !strings.ContainsFunc(subject, unicode.IsControl)
-	return wellFormed && flow.IsIdentity(issuer.IdentityPrefix+subject)
+	likeCertificate := !strings.Contains(subject, ":") || strings.Contains(subject, "://")
+	switch {
+	case !wellFormed || !flow.IsIdentity(identity):
+		return "", rejection("has a subject that cannot be an identity")
+	case likeCertificate && issuer.IdentityPrefix == "":
+		return "", errSubjectNeedsPrefix
+	default:
+		return identity, nil
+	}
 }
