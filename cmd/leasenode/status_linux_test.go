@@ -98,7 +98,7 @@ func TestServeBlamesThePortOnlyIfItIsInUse(t *testing.T) {
 	peer := porttest.Addrs(t, 1)[0]
 	for api, inUse := range map[string]bool{taken.Listener.Addr().String(): true, "192.0.2.1:7201": false} {
 		got := launch(t, "serve", "--id", "n1", "--data-dir", t.TempDir(), "--api-addr", api,
-			"--peer-addr", peer, "--cluster", "n1="+peer).finish(t)
+			"--peer-addr", peer, "--cluster", "n1="+peer, "--allow-unauthenticated").finish(t)
 		assert.Contains(t, got.stderr, "api-addr: listen")
 		assert.Equal(t, inUse, strings.Contains(got.stderr, "another port"), got.stderr)
 	}
