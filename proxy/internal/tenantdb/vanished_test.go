@@ -13,11 +13,14 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
@@ -313,6 +316,44 @@ func TestCloseGivesUpOnAHungMount(t *testing.T) {
 			require.Empty(t, r.keptNotes())
 		})
 	}
+}
+
+// hungDisk counts the calls of Space, which block while it is set.
+type hungDisk struct {
+	realDisk
+	hangs  atomic.Bool
+	calls  atomic.Int64
+	resume chan struct{}
+}
+
+func (d *hungDisk) Space(dir string) (free, total int64) {
+	if d.hangs.Load() {
+		d.calls.Add(1)
+		<-d.resume
+	}
+	return d.realDisk.Space(dir)
+}
+
+// Each call that waits for the local disk takes a thread.
+func TestClosingTenantsTakeTurnsOnTheLocalDisk(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		disk := &hungDisk{resume: make(chan struct{})}
+		r := newSerialService(t).replica(func(c *Config) { c.Disk = disk })
+		var owners []owner
+		for i := range maxDisposals + 1 {
+			owners = append(owners, r.start(fmt.Sprint("notes/", i)).grow(largeBytes)) // so that it is cached
+		}
+		synctest.Wait()
+		disk.hangs.Store(true)
+		var closing sync.WaitGroup
+		for _, o := range owners {
+			closing.Go(func() { _ = o.Close(t.Context()) })
+		}
+		synctest.Wait()
+		assert.EqualValues(t, maxDisposals, disk.calls.Load())
+		close(disk.resume)
+		closing.Wait()
+	})
 }
 
 func TestCloseAuditsWithoutRoomForADirectory(t *testing.T) {
