@@ -157,6 +157,13 @@ test-compat: test-binaries ## install third-party servers and test them behind t
 	cd proxy/internal/compat/testdata && npm ci --ignore-scripts --prefer-offline --no-audit --no-fund
 	@$(GO_TEST) ./proxy/internal/compat -count=1 -v -parallel 7 -timeout 20m $(ARGS) -compat
 
+# CI tests the guard on MariaDB, which compares some values differently.
+.PHONY: test-mysql
+test-mysql: export PATH := $(TOOLS_PREFIX)-mysql/bin:$(PATH)
+test-mysql: ## install Oracle's MySQL, and test the SQL guard on it
+	.ci/install mysql
+	cd holder/guard/realtest && $(GO) test -count=1 -v -run 'TestDatabases/MySQL|InMySQL' .
+
 .PHONY: test-systemd
 test-systemd: build ## execute the systemd guide on three containers (Debian); needs root; ARGS=tls|plain
 	deploy/systemd/test/run $(ARGS)
@@ -319,7 +326,7 @@ spec: ## check the specification in docs/spec; needs z3, spin and gcc
 nightly: ## run everything that takes too long for CI; takes hours
 	$(MAKE) --keep-going STRICT= GOFLAGS="$(GOFLAGS) -count=1" MODULES="$(ALL_MODULES)" LINT_MODULES="$(ALL_MODULES)" \
 		COVERAGE=1 PACKAGES=./jepsen-like/internal/sim TIME=$(TIME) \
-		lint typescript test-long test-modules test-compat test-kubernetes test-systemd test-race simulate fuzz chaos-all test-release test-flood
+		lint typescript test-long test-modules test-compat test-mysql test-kubernetes test-systemd test-race simulate fuzz chaos-all test-release test-flood
 
 # Without the race detector, these tests explore more cases in the same time.
 .PHONY: test-long
