@@ -78,11 +78,13 @@ func (s *clusterServer) Init(ctx context.Context, req *leasepb.InitRequest) (*le
 		AwaitRestore: req.GetAwaitRestore(),
 		DryRun:       req.GetDryRun(),
 		ExpectedID:   req.GetExpectedId(),
+
+		AnyExistingFloor: req.GetAnyExistingFloor(),
 	})
 	if err != nil {
 		return nil, annotate(clusterOperation("init"), wire.Mutates, err)
 	}
-	return &leasepb.InitResponse{Id: result.ClusterID, Existed: result.Existed}, nil
+	return &leasepb.InitResponse{Id: result.ClusterID, Existed: result.Existed, EpochFloor: &result.EpochFloor}, nil
 }
 
 // ChangeMember implements leasepb.ClusterServiceServer.

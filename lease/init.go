@@ -17,13 +17,18 @@ type InitRequest struct {
 	// on the nodes' data directories. So if those are replaced, a delayed or retried request cannot initialize a
 	// second cluster.
 	ExpectedID string
+	// AnyExistingFloor accepts an existing cluster whatever its floor, so that a request whose EpochFloor comes from
+	// the clock can be repeated. A node of version 0.1.0 ignores it, and rejects such a repetition.
+	AnyExistingFloor bool
 }
 
 // InitResult is the response to an [InitRequest].
 type InitResult struct {
 	ClusterID string
-	// Existed reports that the cluster was already initialized, with the same epoch floor.
+	// Existed reports that the cluster was already initialized.
 	Existed bool
+	// EpochFloor is the cluster's floor. It differs from the request's only with AnyExistingFloor.
+	EpochFloor uint64
 }
 
 // InitError rejects the initialization of a cluster.

@@ -17,8 +17,9 @@ import (
 // creates a new cluster ("leasenode init") or adds the node to an existing one ("leasenode member add"). Package
 // peer implements both protocols, over the peer port n.port.
 
-// Init creates the cluster of [Config.Cluster], unless it exists, like "leasenode init". Never call
-// it on every start: after a loss of all data, it would create a cluster that reuses epochs.
+// Init creates the cluster of [Config.Cluster], unless it exists, like "leasenode init". After a loss of
+// all data, the new cluster reuses epochs, unless req.EpochFloor is above them. So a program that calls it on every
+// start sets that to the time in microseconds, with req.AnyExistingFloor.
 //
 // It returns [lease.ErrUnavailable] until all initial members are waiting in [Node.Enter]. That
 // and [lease.ErrOutcomeUnknown] are safe to retry; [*lease.InitError] and [*lease.InvalidError]

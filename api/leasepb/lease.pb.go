@@ -3320,9 +3320,11 @@ type InitRequest struct {
 	// request cannot initialize other directories.
 	ExpectedId string `protobuf:"bytes,3,opt,name=expected_id,proto3" json:"expected_id,omitempty"`
 	// Reject acquires until a backup has been restored and its hold-off has ended. epoch_floor must be 0.
-	AwaitRestore  bool `protobuf:"varint,4,opt,name=await_restore,proto3" json:"await_restore,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	AwaitRestore bool `protobuf:"varint,4,opt,name=await_restore,proto3" json:"await_restore,omitempty"`
+	// Accept an existing cluster whatever its epoch floor. A node of version 0.1.0 ignores this.
+	AnyExistingFloor bool `protobuf:"varint,5,opt,name=any_existing_floor,proto3" json:"any_existing_floor,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *InitRequest) Reset() {
@@ -3383,12 +3385,21 @@ func (x *InitRequest) GetAwaitRestore() bool {
 	return false
 }
 
+func (x *InitRequest) GetAnyExistingFloor() bool {
+	if x != nil {
+		return x.AnyExistingFloor
+	}
+	return false
+}
+
 type InitResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The ID of the cluster.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// The cluster was already initialized, with the same epoch floor.
-	Existed       bool `protobuf:"varint,2,opt,name=existed,proto3" json:"existed,omitempty"`
+	// The cluster was already initialized.
+	Existed bool `protobuf:"varint,2,opt,name=existed,proto3" json:"existed,omitempty"`
+	// The cluster's epoch floor. If it is absent, it is that of the request.
+	EpochFloor    *uint64 `protobuf:"varint,3,opt,name=epoch_floor,proto3,oneof" json:"epoch_floor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3435,6 +3446,13 @@ func (x *InitResponse) GetExisted() bool {
 		return x.Existed
 	}
 	return false
+}
+
+func (x *InitResponse) GetEpochFloor() uint64 {
+	if x != nil && x.EpochFloor != nil {
+		return *x.EpochFloor
+	}
+	return 0
 }
 
 type GetSettingsRequest struct {
@@ -4195,15 +4213,18 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\x06action\x18\x01 \x01(\tR\x06action\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\"D\n" +
 	"\x14ChangeMemberResponse\x12,\n" +
-	"\x06leader\x18\x01 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"\x91\x01\n" +
+	"\x06leader\x18\x01 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\"\xc1\x01\n" +
 	"\vInitRequest\x12 \n" +
 	"\vepoch_floor\x18\x01 \x01(\x04R\vepoch_floor\x12\x18\n" +
 	"\adry_run\x18\x02 \x01(\bR\adry_run\x12 \n" +
 	"\vexpected_id\x18\x03 \x01(\tR\vexpected_id\x12$\n" +
-	"\rawait_restore\x18\x04 \x01(\bR\rawait_restore\"8\n" +
+	"\rawait_restore\x18\x04 \x01(\bR\rawait_restore\x12.\n" +
+	"\x12any_existing_floor\x18\x05 \x01(\bR\x12any_existing_floor\"o\n" +
 	"\fInitResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
-	"\aexisted\x18\x02 \x01(\bR\aexisted\"\x14\n" +
+	"\aexisted\x18\x02 \x01(\bR\aexisted\x12%\n" +
+	"\vepoch_floor\x18\x03 \x01(\x04H\x00R\vepoch_floor\x88\x01\x01B\x0e\n" +
+	"\f_epoch_floor\"\x14\n" +
 	"\x12GetSettingsRequest\"\xa3\x01\n" +
 	"\x15ChangeSettingsRequest\x12M\n" +
 	"\bsettings\x18\x01 \x03(\v21.leasenode.v1.ChangeSettingsRequest.SettingsEntryR\bsettings\x1a;\n" +
@@ -4443,6 +4464,7 @@ func file_api_leasepb_lease_proto_init() {
 		(*BatchResult_Lease)(nil),
 		(*BatchResult_Error)(nil),
 	}
+	file_api_leasepb_lease_proto_msgTypes[41].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

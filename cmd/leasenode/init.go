@@ -26,7 +26,7 @@ type initJSON struct {
 func (a *app) initCommand() *cobra.Command {
 	var epochFloor uint64
 	var backupFile string
-	var restoreEmpty bool
+	var restoreEmpty, aboveClock bool
 	var flags restoreFlags
 	cmd := &cobra.Command{
 		Use:   "init",
@@ -37,8 +37,9 @@ them to run, and then to be healthy. It requires the admin permission and is saf
 with the same flags. If a node belongs to another cluster or is joining one, nothing
 changes.
 
-Never run init from a startup script: after data loss, it would create a second cluster
-that reuses epochs. Use "leasenode member replace" for a lost disk.
+A script that could run again after a loss of all data needs --above-clock, or it would
+create a second cluster that reuses epochs. That cluster grants leases immediately, so only
+fencing stops the lost one's holders. Use "leasenode member replace" for a lost disk.
 
 Use --restore to replace a lost cluster, after stopping all of its nodes. The new cluster
 grants nothing until the backup is restored and the hold-off has ended, even if init is
@@ -55,9 +56,11 @@ cluster. The new cluster grants leases immediately, so stop the old holders firs
 	}
 
 	cmd.Flags().Uint64Var(&epochFloor, "epoch-floor", 0, "start all epochs above this number")
+	cmd.Flags().BoolVar(&aboveClock, "above-clock", false,
+		"start all epochs above the current time in microseconds; accepts any existing cluster")
 	cmd.Flags().StringVar(&backupFile, "restore", "", "create the cluster from this backup file")
 	cmd.Flags().BoolVar(&restoreEmpty, "restore-empty", false, "replace a lost cluster that has no backup")
-	cmd.MarkFlagsMutuallyExclusive("epoch-floor", "restore", "restore-empty")
+	cmd.MarkFlagsMutuallyExclusive("epoch-floor", "above-clock", "restore", "restore-empty")
 	flags.register(cmd)
 
 	cmd.RunE = a.action(func(ctx context.Context, _ []string) error {
@@ -69,24 +72,36 @@ cluster. The new cluster grants leases immediately, so stop the old holders firs
 			return a.initAndRestore(ctx, backupFile, options)
 		case flags != restoreFlags{}: // one of them is set
 			return usagef("--jump, --hold-off and --no-holders-left require --restore or --restore-empty")
+		case aboveClock:
+			return a.initCluster(ctx, initAboveClock(options.Now))
 		}
-		return a.initCluster(ctx, epochFloor)
+		return a.initCluster(ctx, lease.InitRequest{EpochFloor: epochFloor})
 	})
 	return cmd
 }
 
-// initCluster creates a cluster without keys, whose epochs start above floor.
-func (a *app) initCluster(ctx context.Context, floor uint64) error {
+// clockEpoch returns t in microseconds since 1970, which grows faster than any key's epoch.
+func clockEpoch(t time.Time) uint64 { return uint64(max(0, t.UnixMicro())) }
+
+// initAboveClock returns the request of an init that runs unattended. Empty nodes may have lost a cluster of which
+// nothing else is left, so the new one starts above the clock, as after a restore.
+func initAboveClock(now time.Time) lease.InitRequest {
+	return lease.InitRequest{EpochFloor: clockEpoch(now), AnyExistingFloor: true}
+}
+
+// initCluster creates a cluster without keys.
+func (a *app) initCluster(ctx context.Context, req lease.InitRequest) error {
 	return a.withCluster(func(c clusterClient) error {
 		ctx, cancel := a.withTimeout(ctx)
 		defer cancel()
-		result, err := c.Init(ctx, lease.InitRequest{EpochFloor: floor})
+		result, err := c.Init(ctx, req)
 		if err != nil {
 			return err
 		}
 		if !result.Existed {
 			a.awaitHealthy(ctx)
 		}
+		floor := result.EpochFloor
 		output := initJSON{ClusterID: result.ClusterID, EpochFloor: floor, Existed: result.Existed}
 		return a.show(output, func(w io.Writer) {
 			text := initText(result)

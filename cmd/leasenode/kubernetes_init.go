@@ -22,12 +22,13 @@ import (
 func (s *releaseSetup) initialize(ctx context.Context, c clusterClient) error {
 	origin := s.origin()
 	isRestore := origin != originInit
-	// A dry run returns the ID that the cluster will have.
-	req := lease.InitRequest{AwaitRestore: isRestore, DryRun: true}
+	req := lease.InitRequest{AwaitRestore: true}
 	if !isRestore {
-		req.EpochFloor = s.epochFloor
+		req = initAboveClock(s.options.Now) // the record may have been lost with the volumes
+		req.EpochFloor = max(req.EpochFloor, s.epochFloor)
 	}
 
+	req.DryRun = true // returns the ID that the cluster will have
 	proposed, err := s.requestInit(ctx, c, req)
 	if err != nil {
 		return err

@@ -103,9 +103,8 @@ func chooseRestoreAction(status client.Status, origin, recordedID string) restor
 func awaitsRestore(status client.Status) bool { return status.Restoring && status.HoldOff == 0 }
 
 // baseEpochWithoutBackup returns the number above which the epochs of a cluster start if it is restored without
-// a backup. That is the time in microseconds since 1970, which grows faster than any key's epoch, or the
-// operator's --jump if that is higher.
-func baseEpochWithoutBackup(o backup.Options) uint64 { return max(o.Jump, uint64(o.Now.UnixMicro())) }
+// a backup. That is the clock, or the operator's --jump if that is higher.
+func baseEpochWithoutBackup(o backup.Options) uint64 { return max(o.Jump, clockEpoch(o.Now)) }
 
 // planRestore prepares the restore that the values ask for, without contacting the cluster.
 func (s *releaseSetup) planRestore() (restore *backup.Restore, err error) {

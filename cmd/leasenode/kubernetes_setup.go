@@ -70,7 +70,7 @@ other pods are voters. It retries until it succeeds, or exits with code 2 if it 
 		"directory with a service account's token and ca.crt")
 	cmd.Flags().StringVar(&s.job, "job", "", "act only while the StatefulSet names this Job")
 	cmd.Flags().IntVar(&s.replicas, "replicas", maxReplicas, "number of pods")
-	cmd.Flags().Uint64Var(&s.epochFloor, "epoch-floor", 0, "start all epochs above this number")
+	cmd.Flags().Uint64Var(&s.epochFloor, "epoch-floor", 0, "start all epochs above this number, and above the clock")
 	cmd.Flags().StringVar(&s.file, "restore", "", "create the cluster from this backup file")
 	cmd.Flags().StringVar(&s.lostCluster, "restore-empty", "",
 		"replace the lost cluster with this ID, without a backup")

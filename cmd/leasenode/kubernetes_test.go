@@ -51,6 +51,7 @@ type fakeRelease struct {
 
 	mu      sync.Mutex
 	changes []string
+	floor   uint64 // of the cluster that was created
 }
 
 func (f *fakeRelease) change(what string) error {
@@ -67,6 +68,7 @@ func (f *fakeRelease) Init(_ context.Context, req lease.InitRequest) (lease.Init
 	if req.DryRun {
 		return lease.InitResult{ClusterID: "new"}, protocol.ValidateInit(req)
 	}
+	f.floor = req.EpochFloor
 	return lease.InitResult{}, f.change(fmt.Sprintf("init %s restore=%t", req.ExpectedID, req.AwaitRestore))
 }
 
@@ -259,6 +261,19 @@ func TestKubernetesSetupChanges(t *testing.T) {
 			assert.Equal(t, c.want, strings.Join(f.changes, ", "), "changes")
 			assert.Equal(t, c.permanent, exitCode(err) == exitUsage, fmt.Sprintf("%v: permanent", err))
 		})
+	}
+}
+
+// Without a record, the Job cannot tell a first installation from the loss of the namespace.
+func TestKubernetesSetupStartsAboveTheClock(t *testing.T) {
+	now := time.Now()
+	for floor, want := range map[uint64]uint64{0: uint64(now.UnixMicro()), 5000: uint64(now.UnixMicro()), 1 << 59: 1 << 59} {
+		f := new(fakeRelease)
+		s := f.setup(t)
+		s.epochFloor = floor
+		s.options.Now = now
+		require.NoError(t, s.initialize(t.Context(), f))
+		assert.Equal(t, want, f.floor, "with --epoch-floor %d", floor)
 	}
 }
 

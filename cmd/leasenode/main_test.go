@@ -71,8 +71,8 @@ func (f fakeCluster) Restore(context.Context, []byte) (lease.RestoreProgress, er
 	return lease.RestoreProgress{}, nil
 }
 
-func (f fakeCluster) Init(context.Context, lease.InitRequest) (lease.InitResult, error) {
-	return lease.InitResult{ClusterID: "c1"}, nil
+func (f fakeCluster) Init(_ context.Context, req lease.InitRequest) (lease.InitResult, error) {
+	return lease.InitResult{ClusterID: "c1", EpochFloor: req.EpochFloor}, nil
 }
 
 func (f fakeCluster) ChangeMember(context.Context, lease.MemberChange) error { return nil }

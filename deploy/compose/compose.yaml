@@ -63,13 +63,13 @@ services:
     environment: {<<: *node-environment, LEASENODE_ID: n3, LEASENODE_PEER_ADDR: n3:7101, LEASENODE_API_ADDR: n3:7201}
     volumes: [n3:/var/lib/leasenode]
 
-  # Creates the cluster if all three volumes are empty, and fails if only some are. This suits a
-  # demo: in production, run init once by hand, so that losing all volumes cannot repeat epochs.
+  # Creates the cluster if all three volumes are empty, and fails if only some are. Its epochs
+  # start above the clock, and so above those of a cluster whose volumes were lost.
   init:
     image: leasenode
     pull_policy: never
     networks: [cluster]
-    command: [init, --timeout=2m]
+    command: [init, --above-clock, --timeout=2m]
     environment: *endpoints
     healthcheck: {disable: true}
     depends_on: [n1, n2, n3]

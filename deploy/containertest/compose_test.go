@@ -80,7 +80,10 @@ func TestComposeTLS(t *testing.T) {
 	allNodes := strings.Join(c.Endpoints(), ",")
 	firstNode := c.Endpoints()[0]
 
-	require.NoError(t, demo.runAs("init", allNodes, demo.services["init"].Command...))
+	require.Contains(t, demo.services["init"].Command, "--above-clock", "it runs again after a loss of the volumes")
+	for range 2 { // it also runs at every "docker compose up"
+		require.NoError(t, demo.runAs("init", allNodes, demo.services["init"].Command...))
+	}
 	for _, n := range c.Nodes {
 		c.Eventually(n.ID+" is healthy", func(context.Context) bool {
 			return demo.runAs(n.ID, n.APIAddr, "health", "--ready") == nil

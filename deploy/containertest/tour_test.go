@@ -36,6 +36,7 @@ func TestTour(t *testing.T) {
 		t.Fatalf("found only %d code blocks in the README, want at least 10", len(blocks))
 	}
 	count := 0
+	var printedEpochs, shownEpochs firstEpoch
 	for _, b := range blocks {
 		if strings.Contains(b.commands, pulled) {
 			continue
@@ -44,13 +45,15 @@ func TestTour(t *testing.T) {
 		if strings.Contains(b.commands, "down --volumes") {
 			require.Positive(t, count, "no request was counted")
 			count = 0
+			printedEpochs, shownEpochs = "", ""
 		}
 		out, code := shell.run(t, b.commands)
 		count = requireRisingCount(t, count, out)
 		if b.shown == "" && code != "0" {
 			t.Fatalf("exit code %s: %s", code, out)
 		}
-		for deadline := time.Now().Add(waitTimeout); b.shown != "" && normalize(out) != normalize(b.shown); {
+		want := normalize(shownEpochs.mask(b.shown))
+		for deadline := time.Now().Add(waitTimeout); b.shown != "" && normalize(printedEpochs.mask(out)) != want; {
 			if time.Now().After(deadline) {
 				t.Fatalf("got:\n%s\nthe README shows:\n%s", out, b.shown)
 			}
@@ -73,6 +76,28 @@ func requireRisingCount(t *testing.T, last int, out string) int {
 		last = count
 	}
 	return last
+}
+
+// firstEpoch is the first epoch in the responses of a cluster's demo. It comes from the clock.
+type firstEpoch string
+
+// mask replaces that epoch in text with a word, which shows after [normalize] that the tenant has not moved.
+func (f *firstEpoch) mask(text string) string {
+	return regexp.MustCompile(`epoch \d+`).ReplaceAllStringFunc(text, func(epoch string) string {
+		if *f == "" {
+			*f = firstEpoch(epoch)
+		}
+		if epoch == string(*f) {
+			return "first epoch"
+		}
+		return epoch
+	})
+}
+
+func TestFirstEpochShowsAMove(t *testing.T) {
+	var f firstEpoch
+	require.Equal(t, "first epoch, first epoch", f.mask("epoch 17, epoch 17"))
+	require.Equal(t, "epoch 18, first epoch", f.mask("epoch 18, epoch 17"))
 }
 
 // block is a README command block and its expected output, if any.
@@ -98,7 +123,6 @@ func readmeBlocks(t *testing.T) []block {
 func normalize(text string) string {
 	for _, r := range []struct{ pattern, by string }{
 		{`(?m)^(latency|slow|problem) .*\n`, ""}, // they depend on timing
-		{`epoch 1\b`, "first epoch"},             // shows whether a tenant has moved
 		{`\b[0-9a-f]{12,32}\b`, "ID"}, {`\bn[1-3]\b`, "NODE"}, {`[0-9]+`, "0"}, {`[ \t\r]+`, " "}, {`(?m) $`, ""},
 	} {
 		text = regexp.MustCompile(r.pattern).ReplaceAllString(text, r.by)

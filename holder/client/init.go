@@ -14,8 +14,8 @@ import (
 )
 
 // Init bootstraps a cluster as req describes, unless req.DryRun is set, and returns when the node
-// at each endpoint belongs to it. It is safe to retry. Never call it automatically on nodes that
-// may have lost their data: the new cluster would reuse the old one's epochs.
+// at each endpoint belongs to it. It is safe to retry. On nodes that have lost their data, the new
+// cluster reuses the old one's epochs unless req.EpochFloor is above them.
 //
 // It first waits for every endpoint. If they are not all initial or current members of the same
 // cluster, or if that cluster exists and does not match req, it changes nothing and returns a
@@ -31,6 +31,8 @@ func (c *Client) Init(ctx context.Context, req lease.InitRequest) (lease.InitRes
 			AwaitRestore: req.AwaitRestore,
 			DryRun:       true,
 			ExpectedId:   cmp.Or(req.ExpectedID, c.conns.pin.current().id),
+
+			AnyExistingFloor: req.AnyExistingFloor,
 		})
 		if err != nil {
 			return lease.InitResult{}, err
@@ -41,17 +43,23 @@ func (c *Client) Init(ctx context.Context, req lease.InitRequest) (lease.InitRes
 				endpoints[0], addr, result.ClusterID, p.GetId())
 			return lease.InitResult{}, &lease.InitError{Problem: problem}
 		}
-		result = lease.InitResult{ClusterID: p.GetId(), Existed: result.Existed || p.GetExisted()}
+		result = lease.InitResult{
+			ClusterID:  p.GetId(),
+			Existed:    result.Existed || p.GetExisted(),
+			EpochFloor: floorOf(p, req),
+		}
 	}
 
 	if req.DryRun {
 		return result, nil
 	}
 	for i, addr := range endpoints {
-		_, err := c.initAt(ctx, addr, wire.Mutates, &leasepb.InitRequest{
+		p, err := c.initAt(ctx, addr, wire.Mutates, &leasepb.InitRequest{
 			EpochFloor:   req.EpochFloor,
 			AwaitRestore: req.AwaitRestore,
 			ExpectedId:   result.ClusterID,
+
+			AnyExistingFloor: req.AnyExistingFloor,
 		})
 		// Once the first node is initialized, an error must not claim that nothing was changed.
 		if err != nil && i > 0 {
@@ -62,8 +70,17 @@ func (c *Client) Init(ctx context.Context, req lease.InitRequest) (lease.InitRes
 		if err != nil {
 			return lease.InitResult{}, err
 		}
+		result.EpochFloor = floorOf(p, req) // a concurrent request may have won since the dry run
 	}
 	return result, nil
+}
+
+// floorOf returns the cluster's epoch floor. A node that does not report it accepts only that of req.
+func floorOf(p *leasepb.InitResponse, req lease.InitRequest) uint64 {
+	if p.EpochFloor == nil {
+		return req.EpochFloor
+	}
+	return p.GetEpochFloor()
 }
 
 // initAt sends req to the node at addr, and retries only there.

@@ -19,8 +19,9 @@ clusterDomain: cluster.local
 
 # Maximum number of keys when the cluster is initialized. Later: leasenode settings set max-keys=N.
 maxKeys: 2000000
-# A new cluster starts all epochs above this number. Quote it, because Helm rounds large numbers.
-# See docs/operations/deployment.md. Keep it set: backup.restoreEmpty checks it.
+# A new cluster starts all epochs above the time in microseconds, and above this number. Quote it,
+# because Helm rounds large numbers. See docs/operations/deployment.md. Keep it set:
+# backup.restoreEmpty checks it.
 epochFloor: "0"
 
 # Additional "leasenode serve" flags, such as ["--snapshot-mib=128"]. See docs/reference/cli.md.

@@ -40,7 +40,7 @@ func (p *Port) Init(ctx context.Context, req lease.InitRequest) (lease.InitResul
 		return lease.InitResult{}, err
 	}
 	if m := p.cfg.Identity.Current(); m.Exists() {
-		return lease.InitResult{ClusterID: m.ClusterID(), Existed: true}, checkInit(req, m)
+		return lease.InitResult{ClusterID: m.ClusterID(), Existed: true, EpochFloor: m.EpochFloor}, checkInit(req, m)
 	}
 
 	b := p.bootstrapInProgress()
@@ -54,7 +54,13 @@ func (p *Port) Init(ctx context.Context, req lease.InitRequest) (lease.InitResul
 		return lease.InitResult{}, err
 	}
 
-	result := lease.InitResult{ClusterID: expected.ClusterID()}
+	result := lease.InitResult{ClusterID: expected.ClusterID(), EpochFloor: expected.EpochFloor}
+	if req.ExpectedID != "" && req.ExpectedID != result.ClusterID {
+		return result, &lease.InitError{Problem: fmt.Sprintf("the data directories are empty, and would form cluster %s, "+
+			"not %.64s: if that cluster is lost, replace it with init --restore FILE or --restore-empty, "+
+			"which never reuse its epochs; for an unrelated cluster, unset LEASENODE_CLUSTER_ID",
+			result.ClusterID, req.ExpectedID)}
+	}
 	if err := checkInit(req, expected); err != nil {
 		return result, err
 	}
@@ -77,7 +83,7 @@ func (p *Port) commitInit(
 	}
 
 	if m := p.cfg.Identity.Current(); m.Exists() { // check it, because a concurrent request may have won
-		return lease.InitResult{ClusterID: m.ClusterID()}, checkInit(req, m)
+		return lease.InitResult{ClusterID: m.ClusterID(), EpochFloor: m.EpochFloor}, checkInit(req, m)
 	}
 	return lease.InitResult{}, fmt.Errorf("node %q has not confirmed the new cluster: %w",
 		b.decider(), lease.ErrOutcomeUnknown)
@@ -92,7 +98,7 @@ func checkInit(req lease.InitRequest, m Membership) error {
 	case req.AwaitRestore && !m.AwaitRestore:
 		return &lease.InitError{Problem: fmt.Sprintf("cluster %s is already initialized, and not for a restore: restore into nodes with empty data directories",
 			m.ClusterID())}
-	case req.EpochFloor != m.EpochFloor:
+	case req.EpochFloor != m.EpochFloor && !req.AnyExistingFloor:
 		return &lease.InitError{Problem: fmt.Sprintf("cluster %s is already initialized with epoch floor %d, not %d",
 			m.ClusterID(), m.EpochFloor, req.EpochFloor)}
 	}

@@ -223,6 +223,8 @@ func goldenReads() []golden {
 		fieldsOnly("init", &leasepb.InitRequest{EpochFloor: 1 << 40, DryRun: true, ExpectedId: "c1"}),
 		fieldsOnly("init for a restore", &leasepb.InitRequest{AwaitRestore: true}),
 		fieldsOnly("init is done", &leasepb.InitResponse{Id: "c1", Existed: true}),
+		fieldsOnly("init with any existing floor", &leasepb.InitRequest{EpochFloor: 1 << 50, AnyExistingFloor: true}),
+		fieldsOnly("init has found floor 0", &leasepb.InitResponse{Id: "c1", Existed: true, EpochFloor: new(uint64(0))}),
 		fieldsOnly("get settings", &leasepb.GetSettingsRequest{}),
 		fieldsOnly("change settings", &leasepb.ChangeSettingsRequest{Settings: map[string]uint64{"max-keys": 1 << 40}}),
 		message("a change of the members", wire.MemberChangeToProto(change), wire.MemberChangeFromProto, change),

@@ -18,6 +18,7 @@ func Table() []Mutant {
 		identities(),
 		witnesses(),
 		restores(),
+		recoveries(),
 		members(),
 		versions(),
 		syncs(),
