@@ -1,6 +1,7 @@
 package objects
 
 import (
+	"bytes"
 	"context"
 	"crypto/md5"
 	"crypto/tls"
@@ -36,6 +37,8 @@ const (
 	maxPartUploads = 4
 	// abortTimeout limits the attempt to delete the parts of a failed upload.
 	abortTimeout = time.Second
+	// maxReplacedBytes exceeds the size of a manifest, an index entry and any other object whose name is reused.
+	maxReplacedBytes = 16 << 10
 
 	// S3's limits for one object, and for one request.
 	maxParts   = 10_000
@@ -228,12 +231,30 @@ func (b *bucket) Put(ctx context.Context, name string, content *io.SectionReader
 			Bucket: &b.name, Key: b.key(name), Body: newBody(content, progress), ContentMD5: sum,
 		})
 		if err == nil && aws.ToString(result.ETag) == "" {
-			err = b.confirmSize(ctx, b.key(name), content.Size())
+			err = b.confirmContent(ctx, name, content)
 		}
 		return nil, err
 	})
 	if err == nil {
 		noteTransfer(ctx, content.Size())
+	}
+	return err
+}
+
+// confirmContent is confirmSize for a PUT. Only small objects are ever replaced with other content, which can have the
+// same size, so it reads those back.
+func (b *bucket) confirmContent(ctx context.Context, name string, content *io.SectionReader) error {
+	size := content.Size()
+	if err := b.confirmSize(ctx, b.key(name), size); err != nil || size == 0 || size > maxReplacedBytes {
+		return err
+	}
+	want, err := io.ReadAll(io.NewSectionReader(content, 0, size))
+	if err != nil {
+		return err
+	}
+	stored, err := b.Get(WithoutRetries(ctx), name, Range{Length: size})
+	if err == nil && !bytes.Equal(stored, want) {
+		return fmt.Errorf("%w, and the request has not taken effect", errNoResult)
 	}
 	return err
 }

@@ -149,7 +149,13 @@ func TestBucketTakesNoResponseWithoutItsResultForASuccess(t *testing.T) {
 		unfinished []string
 		check      func(store)
 	}{
-		"put":         {[]string{"PUT"}, put([]byte("new content"))},
+		"put": {[]string{"PUT"}, put([]byte("new content"))},
+		"overwrite": {[]string{"PUT"}, func(s store) {
+			require.NoError(s.t, s.put("data/a", []byte("new")))
+			content, err := s.get("data/a")
+			require.NoError(s.t, err)
+			require.EqualValues(s.t, "new", content)
+		}},
 		"put nothing": {[]string{"PUT", "GET list-type"}, put(nil)},
 		"create":      {[]string{"POST uploads"}, put(large)},
 		"part":        {[]string{"PUT partNumber"}, put(large)},
