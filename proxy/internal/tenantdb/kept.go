@@ -51,7 +51,8 @@ func readLabel(dir local.Dir) (l label) {
 // isErased reports whether a cluster's floor for the key covers the copy. p needs only the cluster's side.
 func (l label) isErased(p pairing, floor uint64) bool {
 	if l.Cluster == p.cluster {
-		return l.Epoch <= floor
+		// The epochs of an earlier generation are those of another cluster, so any floor covers them.
+		return l.Epoch <= floor || (floor > 0 && l.Generation < p.record.Generation)
 	}
 	// The cluster may have replaced that of the copy. One that is only a rehearsal has not adopted the copy's store.
 	b := p.record
@@ -62,14 +63,12 @@ func (l label) isErased(p pairing, floor uint64) bool {
 }
 
 // EraseKept deletes the kept copies in tempDir that have only epochs of key that the cluster has forgotten, and returns
-// their directories. It also deletes the workspaces that killed processes have left there. It needs no store, and asks
-// the cluster only if there is a copy of such a key.
+// their directories. It needs no store, and asks the cluster only if there is a copy of such a key.
 func EraseKept(ctx context.Context, cluster Cluster, tempDir, key string) (erased []string, err error) {
 	dirs, err := local.KeptDirs(tempDir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
-	err = errors.Join(err, local.RemoveAbandoned(tempDir))
 	for _, dir := range dirs {
 		l := readLabel(dir)
 		if l.Key != key {

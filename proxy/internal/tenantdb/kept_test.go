@@ -86,12 +86,12 @@ func TestErasureDeletesWhatAnEditHasLeft(t *testing.T) {
 	}
 
 	failed := keep(begin())
-	killed := filepath.Join(r.config.TempDir, "leasenode-sqlite-KILLED")
-	require.NoError(t, os.MkdirAll(killed+"/exec/A", 0o700))
 	suspended := begin()
+	killed := filepath.Join(r.config.TempDir, "leasenode-sqlite-KILLED", "other", "A")
+	require.NoError(t, os.MkdirAll(killed, 0o700))
 	s.forget(acme)
 	s.awaitErased(failed)
-	require.NoDirExists(t, killed)
+	require.DirExists(t, killed, "a killed proxy may have the only copy of another tenant")
 
 	late := keep(suspended)
 	require.NoError(t, r.cleanUp(t.Context()))
@@ -130,6 +130,8 @@ func TestFloorCoversOnlyTheCopiesOfItsOwnService(t *testing.T) {
 		"erased":          {"A", binding{Cluster: "A", Store: "s", Location: "/notes", Generation: 2}, 7, true},
 		"newer":           {"A", binding{Cluster: "A", Store: "s", Location: "/notes", Generation: 2}, 6, false},
 		"store replaced":  {"A", binding{Cluster: "A", Store: "t", Location: "/empty", Generation: 1}, 8, true},
+		"adopted before":  {"A", binding{Cluster: "A", Store: "s", Location: "/notes", Generation: 3}, 1, true},
+		"not yet erased":  {"A", binding{Cluster: "A", Store: "s", Location: "/notes", Generation: 3}, 0, false},
 		"restored":        {"B", binding{Cluster: "B", Store: "s", Location: "/notes", Generation: 2}, 1e15, true},
 		"restored, older": {"B", binding{Cluster: "B", Store: "s", Location: "/notes", Generation: 2}, 6, false},
 		"new cluster":     {"B", binding{Cluster: "B", Store: "t", Location: "/notes", Generation: 3}, 1, true},

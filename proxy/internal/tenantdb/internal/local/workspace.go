@@ -42,7 +42,7 @@ func NewWorkspace(parent string) (*Workspace, error) {
 	if strings.ContainsAny(parent, "%?#") { // many SQLite drivers parse the path as a URI
 		return nil, fmt.Errorf("%s contains %%, ? or #", parent)
 	}
-	if err := RemoveAbandoned(parent); err != nil {
+	if err := removeAbandoned(parent); err != nil {
 		return nil, err
 	}
 	w := new(Workspace)
@@ -66,8 +66,8 @@ func (w *Workspace) create(parent string) error {
 
 func directoryLock(path string) *flock.Flock { return flock.New(path, flock.SetFlag(os.O_RDONLY)) }
 
-// RemoveAbandoned deletes this user's workspaces in parent that no process has locked.
-func RemoveAbandoned(parent string) error {
+// removeAbandoned deletes this user's workspaces in parent that no process has locked.
+func removeAbandoned(parent string) error {
 	entries, err := os.ReadDir(parent)
 	if err != nil {
 		return err
