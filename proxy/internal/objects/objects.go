@@ -23,6 +23,8 @@ var (
 	ErrNotFound = errors.New("no such object")
 	// ErrMissingStore means that the store has no [Manifest].
 	ErrMissingStore = errors.New("the store is missing; correct --sqlite or, for a directory, mount it")
+	// ErrEmptied comes with ErrMissingStore if the manifest was deleted from a directory that is still mounted.
+	ErrEmptied = errors.New("its files were deleted")
 	// ErrUnavailable means that [Retry] has given up.
 	ErrUnavailable = errors.New("the store is unavailable")
 )

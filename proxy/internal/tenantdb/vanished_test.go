@@ -163,11 +163,17 @@ func TestCloseKeepsADatabaseOnlyIfALossCannotBeRepaired(t *testing.T) {
 		require.NoError(r.t, os.Remove(paths[0]))
 		require.NoError(r.t, os.Remove(filepath.Join(r.dir, objects.Manifest)))
 	}
+	empty := func(r *replica) {
+		for _, name := range []string{objects.Manifest, "index", "tenants"} {
+			require.NoError(r.t, os.RemoveAll(filepath.Join(r.dir, name)))
+		}
+	}
 	for name, test := range map[string]struct {
 		fault func(*replica)
 		want  []string
 	}{
 		"no listing":     {fault: func(r *replica) { r.unmount() }},
+		"emptied":        {empty, []string{"ab"}},
 		"no upload":      {expire, []string{"ab"}},
 		"stepping aside": {func(r *replica) { expire(r); r.Abandon() }, []string{"ab"}},
 	} {
