@@ -31,7 +31,7 @@ x-replica: &replica
   command: [proxy, "--listen=:8080", --service=demo, "--key=/tenants/{key}/", --sqlite=/store, --, /demo]
   volumes: [store:/store] # shared by the replicas; on several hosts, use S3
   tmpfs: ["/tmp:mode=1777"] # for the local copies of the databases
-  stop_grace_period: 30s # for the handover of the keys
+  stop_grace_period: 60s # for the handover of the keys
   environment: *endpoints
   networks: [cluster, outside]
   read_only: true
