@@ -19,6 +19,9 @@ import (
 //
 // Every process runs two goroutines to do the deleting. watchLoop follows the floors, and queues each key whose floor
 // has risen. eraseLoop takes keys from the queue, and deletes their objects from the store, and their kept copies.
+//
+// Most floors that a process finds at its start are those of finished erasures. To tell the others from them, an erasure
+// deletes the tenant's index entry after its data, and a start lists the index.
 
 // forgotten holds the forgotten floors of a service's tenants. It is safe for concurrent use.
 type forgotten struct {
@@ -26,8 +29,8 @@ type forgotten struct {
 
 	mu     sync.Mutex
 	floors map[string]uint64 // by key
-	// unerased has the keys that may have objects to delete. It is a stack: at startup it fills with every key that has
-	// a floor, most of them erased long ago, and a key that is forgotten afterward should not wait for all those.
+	// unerased has the keys that may have objects to delete. It is a stack, because a key that has just been forgotten
+	// should not wait for those that a start or a cleanup has queued.
 	unerased []string
 }
 
@@ -92,13 +95,19 @@ func (f *forgotten) pop() string {
 // the keys that were forgotten while no proxy ran.
 func (m *Manager) watchLoop(ctx context.Context) {
 	request := lease.WatchRequest{Prefix: m.config.Store.service + "/", Sync: true}
+	noteRecord := m.notePastFloor
+	resume := sync.OnceFunc(func() { m.tasks.Go(func() { m.resumeErasures(ctx) }) })
 	for ctx.Err() == nil {
 		for update, err := range m.cluster().Watch(ctx, request) {
 			if err != nil && ctx.Err() == nil {
 				m.config.Log.Warn("cannot watch for forgotten keys", "error", err)
 			}
 			for _, r := range update.Records {
-				m.noteFloor(r.Key, r.ForgottenAtEpoch)
+				noteRecord(r.Key, r.ForgottenAtEpoch)
+			}
+			if update.Synced { // in any later listing, a floor that has risen is news
+				noteRecord = m.noteFloor
+				resume()
 			}
 			for _, e := range update.Events {
 				m.noteEvent(e)
@@ -128,6 +137,31 @@ func (m *Manager) noteFloor(key string, floor uint64) {
 	raised := m.forgotten.setFloor(key, floor)
 	if raised {
 		m.forgotten.eraseIfForgotten(key, floor)
+	}
+}
+
+// notePastFloor is like noteFloor, but leaves it to resumeErasures to queue the tenant.
+func (m *Manager) notePastFloor(key string, floor uint64) {
+	if _, err := ServiceOf(key); err != nil {
+		return
+	}
+	raised := m.forgotten.setFloor(key, floor)
+	if raised {
+		m.cache.take(key).remove()
+	}
+}
+
+// resumeErasures queues the forgotten tenants that still have a kept copy or an index entry. Objects without an entry,
+// such as a first upload that was interrupted, are left to the daily cleanup.
+func (m *Manager) resumeErasures(ctx context.Context) {
+	m.requeueKept()
+	for {
+		err := m.requeueIndexed(m.withRetryLimit(ctx))
+		if err == nil || ctx.Err() != nil {
+			return
+		}
+		m.config.Log.Warn("cannot look for unfinished erasures yet", "error", err)
+		sleep(ctx, maintenanceRetryDelay)
 	}
 }
 
@@ -171,8 +205,12 @@ func (m *Manager) eraseObjects(ctx context.Context, key string) error {
 	if err != nil || floor == (catalog.Epoch{}) {
 		return err
 	}
-	index, names, err := t.listForgotten(ctx, floor)
-	if err != nil || len(index)+len(names) == 0 {
+	isIndexed, err := t.isIndexedUpTo(ctx, floor)
+	if err != nil {
+		return err
+	}
+	names, err := t.listForgotten(ctx, floor)
+	if err != nil || (!isIndexed && len(names) == 0) {
 		return err
 	}
 
@@ -185,10 +223,15 @@ func (m *Manager) eraseObjects(ctx context.Context, key string) error {
 		return err
 	}
 	names = slices.DeleteFunc(names, func(name string) bool { return name == t.markerName(marker) })
-	for _, batch := range [][]string{index, names, {t.markerName(marker)}} {
-		if err := t.store.objects.Delete(ctx, batch); err != nil {
-			return err
-		}
+	if err := t.store.objects.Delete(ctx, names); err != nil {
+		return err
+	}
+	// If the floor is gone, a new owner may rely on the index entry, which in turn needs the marker beside it.
+	if current, err := t.readFloor(ctx); err != nil || floor.After(current) {
+		return err
+	}
+	if err := t.deleteLastTraces(ctx, marker); err != nil {
+		return err
 	}
 	m.config.Log.Info("erased a forgotten database", "key", key, "objects", len(names))
 	return nil
@@ -204,19 +247,33 @@ func (t tenant) readFloor(ctx context.Context) (catalog.Epoch, error) {
 	return t.store.epoch(current.Record.ForgottenAtEpoch), t.store.checkBinding(ctx)
 }
 
-// listForgotten returns the names of the tenant's objects up to floor: its index entry, if any, and the rest.
-func (t tenant) listForgotten(ctx context.Context, floor catalog.Epoch) (index, names []string, err error) {
+// isIndexedUpTo reports whether the tenant has an index entry from an epoch up to floor.
+func (t tenant) isIndexedUpTo(ctx context.Context, floor catalog.Epoch) (bool, error) {
 	indexedAt, err := t.readIndex(ctx)
-	if err != nil {
-		return nil, nil, err
-	}
-	if indexedAt != (catalog.Epoch{}) && !indexedAt.After(floor) {
-		index = append(index, t.indexName())
-	}
+	return indexedAt != (catalog.Epoch{}) && !indexedAt.After(floor), err
+}
+
+// listForgotten returns the names of the objects up to floor in the tenant's directory.
+func (t tenant) listForgotten(ctx context.Context, floor catalog.Epoch) (names []string, err error) {
 	err = t.store.objects.List(ctx, t.dir, func(o objects.Object) {
 		if epoch, known := t.epochOf(o.Name); known && !epoch.After(floor) {
 			names = append(names, o.Name)
 		}
 	})
-	return index, names, err
+	return names, err
+}
+
+// deleteLastTraces deletes the index entry, unless a new owner has replaced it meanwhile, and then the erasure's
+// marker. An entry without any object would mean that the store has lost the tenant.
+func (t tenant) deleteLastTraces(ctx context.Context, marker catalog.Marker) error {
+	isIndexed, err := t.isIndexedUpTo(ctx, marker.Epoch)
+	if err != nil {
+		return err
+	}
+	if isIndexed {
+		if err := t.store.objects.Delete(ctx, []string{t.indexName()}); err != nil {
+			return err
+		}
+	}
+	return t.store.objects.Delete(ctx, []string{t.markerName(marker)})
 }
