@@ -45,7 +45,7 @@ no data, and is safe to retry. If it fails or is interrupted, no proxy starts un
 		}
 		defer store.Close()
 		return a.withCluster(func(c clusterClient) error {
-			adoption, err := store.Adopt(ctx, c, func(planned proxy.Adoption) error {
+			adoption, err := store.Adopt(ctx, pagedClient{c, a}, func(planned proxy.Adoption) error {
 				a.notice("%s", describeAdoption(planned))
 				if !*confirmed && !a.askToConfirm(ctx) {
 					return errNotConfirmed

@@ -5,11 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/proxy"
 )
 
@@ -42,7 +44,7 @@ It fails after the list if the store has lost a tenant.`,
 		if err := store.CheckExists(ctx); err != nil {
 			return err
 		}
-		floors := a.readFloors(ctx, store)
+		floors := a.readFloors(ctx, store, args[0])
 		if isKey {
 			return a.listVersions(ctx, store, floors, args[0])
 		}
@@ -51,12 +53,16 @@ It fails after the list if the store has lost a tenant.`,
 	return cmd
 }
 
-// readFloors warns instead of failing, because a list is needed most when the cluster is lost.
-func (a *app) readFloors(ctx context.Context, store *proxy.Store) (floors proxy.Floors) {
-	ctx, cancel := a.withTimeout(ctx)
-	defer cancel()
+// readFloors reads those of a service or of one key. It warns instead of failing, because a list is needed most when
+// the cluster is lost.
+func (a *app) readFloors(ctx context.Context, store *proxy.Store, serviceOrKey string) (floors proxy.Floors) {
 	err := a.withCluster(func(c clusterClient) (err error) {
-		floors, err = store.ReadFloors(ctx, c)
+		reader := floorReader{pagedClient{c, a}}
+		if strings.Contains(serviceOrKey, "/") {
+			floors, err = store.ReadFloorOf(ctx, reader, serviceOrKey)
+		} else {
+			floors, err = store.ReadFloors(ctx, reader)
+		}
 		return err
 	})
 	if err != nil {
@@ -66,6 +72,30 @@ func (a *app) readFloors(ctx context.Context, store *proxy.Store) (floors proxy.
 		a.notice("warning: this store is a copy, and may be outdated; the service uses %s", floors.CopyOf)
 	}
 	return floors
+}
+
+// floorReader also applies [readPage] to the other requests that reading the floors takes.
+type floorReader struct{ pagedClient }
+
+func (r floorReader) Get(ctx context.Context, req lease.GetRequest) (lease.Result, error) {
+	return readPage(ctx, r.app, r.clusterClient.Get, req)
+}
+
+// Watch ends after --timeout, which is enough to learn the cluster's ID.
+func (r floorReader) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq2[lease.WatchUpdate, error] {
+	return func(yield func(lease.WatchUpdate, error) bool) {
+		follow := func(ctx context.Context, req lease.WatchRequest) (none struct{}, err error) {
+			for update, err := range r.clusterClient.Watch(ctx, req) {
+				if err != nil || !yield(update, nil) {
+					return none, err
+				}
+			}
+			return none, context.Cause(ctx)
+		}
+		if _, err := readPage(ctx, r.app, follow, req); err != nil {
+			yield(lease.WatchUpdate{}, err)
+		}
+	}
 }
 
 // listTenants prints each tenant as soon as it is known, so the columns have fixed widths.

@@ -83,6 +83,11 @@ func printEviction(w io.Writer, result lease.Result) {
 	fmt.Fprintln(w, text)
 }
 
+// listJSON is the output of evict --owner, which has the form of that of list.
+type listJSON struct {
+	Leases []recordJSON `json:"leases"`
+}
+
 // evictOwner sends req for each lease of an owner, and prints those that it revoked.
 func (a *app) evictOwner(ctx context.Context, c clusterClient, keys keySelection, req lease.EvictRequest) error {
 	var evicted []lease.Result

@@ -67,7 +67,10 @@ func TestOwnerFlagSelectsHeldKeys(t *testing.T) {
 	} {
 		got := i.run(strings.Fields(args + " -o json")...)
 		assert.Equal(t, exitOK, got.code, args)
-		var output listJSON
+		var output struct {
+			listJSON
+			More bool
+		}
 		assert.NoError(t, json.Unmarshal([]byte(got.stdout), &output), args)
 		var keys []string
 		for _, l := range output.Leases {

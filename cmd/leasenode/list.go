@@ -2,12 +2,9 @@ package main
 
 import (
 	"context"
-	"fmt"
-	"io"
 	"iter"
 	"slices"
 	"strconv"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -55,12 +52,6 @@ FORGOTTEN is the epoch up to which the key's state is erased; see "leasenode for
 	return cmd
 }
 
-type listJSON struct {
-	Leases []recordJSON `json:"leases"`
-	// More reports that --limit truncated the output.
-	More bool `json:"more,omitempty"`
-}
-
 // keySelection says which keys to list. The evict and retire commands use it too.
 type keySelection struct {
 	lease.ListRequest
@@ -73,7 +64,7 @@ func (a *app) listPages(ctx context.Context, c clusterClient, keys keySelection)
 		req := keys.ListRequest
 		req.PageSize = lease.MaxPageSize
 		for {
-			page, err := a.listPage(ctx, c, req)
+			page, err := readPage(ctx, a, c.List, req)
 			if err != nil {
 				yield(nil, &readError{err})
 				return
@@ -89,60 +80,33 @@ func (a *app) listPages(ctx context.Context, c clusterClient, keys keySelection)
 	}
 }
 
-// listPage reads one page. After the first, it waits out a rate limit: the work on the previous page may have used up
-// the quota, and would do so again in a rerun.
-func (a *app) listPage(ctx context.Context, c clusterClient, req lease.ListRequest) (lease.ListPage, error) {
-	ctx, cancel := a.withTimeout(ctx)
-	defer cancel()
-	for {
-		page, err := c.List(ctx, req)
-		if req.PageToken == "" || protocol.RetryAfter(err) == 0 {
-			return page, err
-		}
-		select {
-		case <-ctx.Done():
-			return page, err
-		case <-time.After(protocol.RetryAfter(err)):
-		}
-	}
-}
-
 // list prints keys: at most limit of them, or all for 0.
 func (a *app) list(ctx context.Context, keys keySelection, limit int) error {
 	if err := protocol.ValidatePrefix(keys.Prefix); err != nil {
 		return err
 	}
-	result := listJSON{Leases: []recordJSON{}}
-	rows := [][]string{{"KEY", "STATE", "OWNER", "EPOCH", "SESSION", "FORGOTTEN", "ATTRIBUTES"}}
-	err := a.withCluster(func(c clusterClient) error {
+	out := listing{
+		app:    a,
+		field:  "leases",
+		header: []string{"KEY", "STATE", "OWNER", "EPOCH", "SESSION", "FORGOTTEN", "ATTRIBUTES"},
+		empty:  noKeysText(keys.ListRequest),
+	}
+	return a.withCluster(func(c clusterClient) error {
 		for page, err := range a.listPages(ctx, c, keys) {
 			if err != nil {
-				return err
+				return out.abort(err)
 			}
 			for _, item := range page {
-				if limit > 0 && len(result.Leases) == limit {
-					result.More = true
-					return nil
+				if limit > 0 && out.count == limit {
+					return out.endAtLimit()
 				}
-				result.Leases = append(result.Leases, recordOf(item.Record, item.Remaining))
-				rows = append(rows, listRow(item))
+				row := func() []string { return listRow(item) }
+				if err := out.add(recordOf(item.Record, item.Remaining), row); err != nil {
+					return err
+				}
 			}
 		}
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-
-	return a.show(result, func(w io.Writer) {
-		if len(result.Leases) == 0 {
-			fmt.Fprintln(w, noKeysText(keys.ListRequest))
-			return
-		}
-		writeColumns(w, rows)
-		if result.More {
-			fmt.Fprintf(w, "output truncated by --limit %d\n", limit)
-		}
+		return out.end()
 	})
 }
 
@@ -169,21 +133,4 @@ func listRow(result lease.Result) []string {
 		forgotten,
 		attributesText(r.Attributes),
 	}
-}
-
-// readPages connects to the cluster, and calls fetch until it reports that there are no more pages. --timeout
-// applies to each call. The history, sessions and waiters commands use it.
-func (a *app) readPages(ctx context.Context, fetch func(context.Context, clusterClient) (more bool, err error)) error {
-	return a.withCluster(func(c clusterClient) error {
-		for more := true; more; {
-			var err error
-			pageCtx, cancel := a.withTimeout(ctx)
-			more, err = fetch(pageCtx, c)
-			cancel()
-			if err != nil {
-				return &readError{err}
-			}
-		}
-		return nil
-	})
 }

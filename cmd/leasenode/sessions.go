@@ -2,9 +2,8 @@ package main
 
 import (
 	"context"
-	"fmt"
-	"io"
 	"strconv"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -34,10 +33,6 @@ session, and this command needs the read permission on all keys.`,
 	return cmd
 }
 
-type sessionsJSON struct {
-	Sessions []sessionJSON `json:"sessions"`
-}
-
 type sessionJSON struct {
 	Session     lease.SessionID `json:"session"`
 	Owner       string          `json:"owner"`
@@ -49,49 +44,57 @@ type sessionJSON struct {
 }
 
 func (a *app) sessions(ctx context.Context, req lease.SessionsRequest) error {
-	result := sessionsJSON{Sessions: []sessionJSON{}}
-	rows := [][]string{{"SESSION", "OWNER", "LEASES", "TTL", "LEFT", "IDENTITY"}}
-	err := a.readPages(ctx, func(ctx context.Context, c clusterClient) (more bool, err error) {
-		page, err := c.Sessions(ctx, req)
-		for _, s := range page.Sessions {
-			left := max(0, s.Until.Sub(page.Now))
-			identity := "-"
-			if s.Identity != "" {
-				identity = quote.Cell(s.Identity)
-			}
-
-			result.Sessions = append(result.Sessions, sessionJSON{
-				Session:     s.ID,
-				Owner:       s.Owner,
-				Identity:    s.Identity,
-				Leases:      s.Leases,
-				TTLMS:       s.TTL.Milliseconds(),
-				UntilMS:     s.Until.Millis(),
-				RemainingMS: left.Milliseconds(),
-			})
-			rows = append(rows, []string{
-				sessionText(s.ID),
-				quote.Cell(s.Owner),
-				strconv.FormatUint(s.Leases, 10),
-				roundedDuration(s.TTL),
-				roundedDuration(left),
-				identity,
-			})
-		}
-		req.After = page.Next // 0 after the last page
-		return req.After != 0, err
-	})
-	if err != nil {
-		return err
+	out := listing{
+		app:    a,
+		field:  "sessions",
+		header: []string{"SESSION", "OWNER", "LEASES", "TTL", "LEFT", "IDENTITY"},
+		empty:  "no sessions",
 	}
-
-	return a.show(result, func(w io.Writer) {
-		if len(result.Sessions) == 0 {
-			fmt.Fprintln(w, "no sessions")
-			return
+	return a.withCluster(func(c clusterClient) error {
+		for {
+			page, err := readPage(ctx, a, c.Sessions, req)
+			if err != nil {
+				return out.abort(&readError{err})
+			}
+			for _, s := range page.Sessions {
+				left := max(0, s.Until.Sub(page.Now))
+				if err := out.add(sessionOf(s, left), func() []string { return sessionRow(s, left) }); err != nil {
+					return err
+				}
+			}
+			if page.Next == 0 {
+				return out.end()
+			}
+			req.After = page.Next
 		}
-		writeColumns(w, rows)
 	})
+}
+
+func sessionOf(s lease.Session, left time.Duration) sessionJSON {
+	return sessionJSON{
+		Session:     s.ID,
+		Owner:       s.Owner,
+		Identity:    s.Identity,
+		Leases:      s.Leases,
+		TTLMS:       s.TTL.Milliseconds(),
+		UntilMS:     s.Until.Millis(),
+		RemainingMS: left.Milliseconds(),
+	}
+}
+
+func sessionRow(s lease.Session, left time.Duration) []string {
+	identity := "-"
+	if s.Identity != "" {
+		identity = quote.Cell(s.Identity)
+	}
+	return []string{
+		sessionText(s.ID),
+		quote.Cell(s.Owner),
+		strconv.FormatUint(s.Leases, 10),
+		roundedDuration(s.TTL),
+		roundedDuration(left),
+		identity,
+	}
 }
 
 // heldSession returns the session of a lease, or 0 if the key is free: its record may still name one.

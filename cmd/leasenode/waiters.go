@@ -49,19 +49,26 @@ func (a *app) waiters(ctx context.Context, key string) error {
 	}
 	result := waitersJSON{Key: key, Waiters: []waiterJSON{}}
 	rows := [][]string{{"POSITION", "OWNER", "WAITED", "ABSENT"}}
-	err := a.readPages(ctx, func(ctx context.Context, c clusterClient) (more bool, err error) {
-		page, err := c.Waiters(ctx, req)
-		for _, w := range page.Waiters {
-			result.Waiters = append(result.Waiters, waiterJSON{
-				Position: w.Position,
-				Owner:    w.Owner,
-				WaitedMS: w.Waited.Milliseconds(),
-				Absent:   w.Absent,
-			})
-			rows = append(rows, waiterRow(w))
+	err := a.withCluster(func(c clusterClient) error {
+		for {
+			page, err := readPage(ctx, a, c.Waiters, req)
+			if err != nil {
+				return &readError{err}
+			}
+			for _, w := range page.Waiters {
+				result.Waiters = append(result.Waiters, waiterJSON{
+					Position: w.Position,
+					Owner:    w.Owner,
+					WaitedMS: w.Waited.Milliseconds(),
+					Absent:   w.Absent,
+				})
+				rows = append(rows, waiterRow(w))
+			}
+			req.Skip += len(page.Waiters)
+			if len(page.Waiters) == 0 || req.Skip >= page.Total {
+				return nil
+			}
 		}
-		req.Skip += len(page.Waiters)
-		return len(page.Waiters) > 0 && req.Skip < page.Total, err
 	})
 	if err != nil {
 		return err

@@ -29,6 +29,25 @@ type Floors struct {
 // ReadFloors returns what the cluster has declared erased, of which the store may still have objects. The store can be
 // a copy of the one that the cluster is bound to. For any other, the error is [ErrWrongStore].
 func (s *Store) ReadFloors(ctx context.Context, cluster Cluster) (Floors, error) {
+	return s.readFloors(ctx, cluster, func(visit func(lease.Result)) error { return s.listRecords(ctx, cluster, visit) })
+}
+
+// ReadFloorOf is like [Store.ReadFloors], but reads only one key.
+func (s *Store) ReadFloorOf(ctx context.Context, cluster Cluster, key string) (Floors, error) {
+	return s.readFloors(ctx, cluster, func(visit func(lease.Result)) error {
+		current, err := cluster.Get(ctx, lease.GetRequest{Key: key})
+		if err == nil {
+			visit(current)
+		}
+		return err
+	})
+}
+
+func (s *Store) readFloors(
+	ctx context.Context,
+	cluster Cluster,
+	readRecords func(visit func(lease.Result)) error,
+) (Floors, error) {
 	p, err := s.readPairing(objects.WithRetryLimit(ctx, DefaultTimeout), cluster)
 	if err != nil {
 		return Floors{}, err
@@ -40,7 +59,7 @@ func (s *Store) ReadFloors(ctx context.Context, cluster Cluster) (Floors, error)
 	if p.record.Location != p.location {
 		floors.CopyOf = p.record.Location
 	}
-	return floors, s.listRecords(ctx, cluster, func(r lease.Result) {
+	return floors, readRecords(func(r lease.Result) {
 		if r.Record.ForgottenAtEpoch > 0 {
 			floors.byKey[r.Record.Key] = p.manifest.epoch(r.Record.ForgottenAtEpoch)
 		}
