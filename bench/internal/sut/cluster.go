@@ -93,7 +93,8 @@ func (c *Cluster) start(ctx context.Context) (*Cluster, error) {
 	}
 	if c.initialize != nil {
 		if err := c.initialize(ctx); err != nil {
-			return nil, errors.Join(err, c.Close())
+			// Errorf quotes the log of a member that has exited, before the caller deletes it.
+			return nil, errors.Join(fmt.Errorf("initialize %s: %w", c.name, err), c.Close())
 		}
 	}
 	if err := c.AwaitReady(ctx); err != nil {

@@ -47,8 +47,8 @@ func StartLeasenode(ctx context.Context, home Home, l Leasenode) (*Cluster, erro
 		for _, prefix := range []string{"--tls-", "--peer-tls-"} {
 			flags = append(flags, prefix+"cert", c.tls.Cert, prefix+"key", c.tls.Key, prefix+"ca", c.tls.CA)
 		}
-	} else {
-		flags = append(flags, "--allow-unauthenticated") // some suites put each node in a network namespace
+	} else if home.Hosts != nil {
+		flags = append(flags, "--allow-unauthenticated") // only the loopback interface needs no authentication
 	}
 	var nodes []proccluster.Node
 	for _, m := range places {
