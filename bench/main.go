@@ -29,7 +29,7 @@ import (
 
 const usage = `usage: bench SUITE [flags]
 
-  peers    throughput, latency and failover
+  peers    throughput, latency, failover and the cost at rest
   fleet    the largest fleet that survives a failure, many leases, overload and outages
   gray     slow disks, slow links and silent leaders
   tenants  takeover, deployments, leader faults and throughput of leasenode proxy

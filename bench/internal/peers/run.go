@@ -18,8 +18,8 @@ import (
 )
 
 // This file runs the phases of "bench peers". Each phase starts new clusters, has package workloads measure them,
-// and stops them. The results are rows with throughput and latency (Rows), rows with resource usage (Costs), and the
-// messages of errors (Faults).
+// and stops them. The results are rows with throughput and latency (Rows), rows with resource usage (Costs and
+// Rest), and the messages of errors (Faults).
 
 var errTimeLimit = errors.New("time limit exceeded")
 
@@ -53,6 +53,7 @@ func (c *Suite) Run(ctx context.Context, o suite.Options) (*report.Report, error
 		{phaseNetwork, b.network},
 		{phaseTLS, b.tls},
 		{phaseFailover, b.failover},
+		{phaseRest, b.rest},
 	}
 	for _, phase := range phases {
 		if !slices.Contains(c.only, phase.name) {
@@ -77,6 +78,7 @@ func (c *Suite) Run(ctx context.Context, o suite.Options) (*report.Report, error
 		Facts:   append(timings, b.facts()...),
 		Results: b.results.Rows,
 		Costs:   b.results.Costs,
+		Rest:    b.results.Rest,
 		Faults:  b.results.Faults,
 	}
 	return document.Report(), err
@@ -174,6 +176,18 @@ func (b *benchmark) failover(ctx context.Context) (err error) {
 	return nil
 }
 
+// rest holds idle locks on fresh clusters.
+func (b *benchmark) rest(ctx context.Context) (err error) {
+	clusters, stop, err := b.start(ctx, setup{systems: everySystem})
+	defer func() { err = errors.Join(err, stop()) }()
+	if err != nil {
+		return err
+	}
+	b.progress("at rest")
+	b.results.Add(workloads.Rest(ctx, clusters, b.config.plan.Rest))
+	return nil
+}
+
 // facts describes the run and its environment.
 func (b *benchmark) facts() (facts []report.Fact) {
 	for _, system := range []string{"leasenode", "etcd", "ZooKeeper"} {
@@ -198,6 +212,7 @@ func (b *benchmark) facts() (facts []report.Fact) {
 	p := b.config.plan
 	return append(facts, report.Fact{
 		Name: "measurements",
-		Text: fmt.Sprintf("%d interleaved rounds of %v after %v of warm-up", p.Rounds, p.Window, p.Warm),
+		Text: fmt.Sprintf("%d interleaved rounds of %v after %v of warm-up; at rest, %d simultaneous rounds of %v",
+			p.Rounds, p.Window, p.Warm, p.Rest.Rounds, p.Rest.Window.Round(100*time.Millisecond)),
 	})
 }

@@ -11,6 +11,7 @@ import (
 	"flag"
 	"time"
 
+	"github.com/leasenode/leasenode/bench/internal/client"
 	"github.com/leasenode/leasenode/bench/internal/suite"
 	"github.com/leasenode/leasenode/bench/internal/workloads"
 )
@@ -31,6 +32,7 @@ const (
 	phaseNetwork  = "network"
 	phaseTLS      = "tls"
 	phaseFailover = "failover"
+	phaseRest     = "rest"
 )
 
 // The added delays resemble a cloud disk, and the network between availability zones.
@@ -45,13 +47,16 @@ const timeLimit = 20 * time.Minute
 // Flags implements [suite.Suite].
 func (c *Suite) Flags(flags *flag.FlagSet) {
 	flags.BoolVar(&c.quick, "quick", false, "use shorter rounds and fewer leader kills")
-	c.only = []string{phaseLoad, phaseDisk, phaseNetwork, phaseTLS, phaseFailover}
+	c.only = []string{phaseLoad, phaseDisk, phaseNetwork, phaseTLS, phaseFailover, phaseRest}
 	suite.SubsetFlag(flags, "only", &c.only)
 }
 
 // Validate implements [suite.Suite]. It rejects nothing, and only chooses the length of the run.
 func (c *Suite) Validate() error {
 	const ms = time.Millisecond
+	// A round at rest has a whole number of renewals. A holder's first renewal opens its session.
+	const renewal = client.LockTTL / 3
+	rest := workloads.RestPlan{Spread: renewal, Settle: 2 * renewal, Rounds: 3, Window: 3 * renewal}
 	c.plan = workloads.Plan{
 		Rounds:    5,
 		WarmUp:    750 * ms,         // once per system
@@ -59,8 +64,10 @@ func (c *Suite) Validate() error {
 		Warm:      200 * ms,         // before each measurement
 		Window:    2 * time.Second,  // each measurement
 		Kills:     20,               // of the leader
+		Rest:      rest,
 	}
 	if c.quick {
+		rest.Window = renewal
 		c.plan = workloads.Plan{
 			Rounds:    5,
 			WarmUp:    100 * ms,
@@ -68,6 +75,7 @@ func (c *Suite) Validate() error {
 			Warm:      25 * ms,
 			Window:    250 * ms,
 			Kills:     3,
+			Rest:      rest,
 		}
 	}
 	return nil

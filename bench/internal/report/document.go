@@ -9,8 +9,8 @@ import (
 type Document struct {
 	// Facts describe the machine, the versions and the command.
 	Facts []Fact
-	// Results are throughput and latency, and Costs the resource usage per write.
-	Results, Costs []Row
+	// Results are throughput and latency, Costs the resource usage per write, and Rest that of an idle cluster.
+	Results, Costs, Rest []Row
 	// Faults are errors that may have made a figure missing or unreliable.
 	Faults []string
 }
@@ -31,12 +31,15 @@ var (
 	costsSection = Section{"Cost per write", `
 These tables show the CPU time (user and system) and the bytes written for one operation, as the kernel reports them
 for each process. Lower is better.`}
+
+	restSection = Section{"Cost at rest", `
+This is what the leader uses while clients only hold their locks. 10 ms/s of CPU time is 1% of a core. Lower is better.`}
 )
 
 // Report renders the document.
 func (d Document) Report() *Report {
 	out := &Report{Intro: documentIntro, Facts: d.Facts}
-	out.Body = tables(resultsSection, d.Results) + tables(costsSection, d.Costs)
+	out.Body = tables(resultsSection, d.Results) + tables(costsSection, d.Costs) + tables(restSection, d.Rest)
 	if len(d.Faults) > 0 {
 		out.Body += Section{Title: "Errors"}.Markdown(2)
 		for _, fault := range d.Faults {

@@ -29,6 +29,8 @@ const (
 	Seconds
 	Microseconds
 	Bytes
+	MillisecondsPerSecond
+	GigabytesPerDay
 )
 
 // Aggregate selects how a row summarizes its figures.

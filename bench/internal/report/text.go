@@ -52,6 +52,10 @@ func (u Unit) format(v float64) string {
 		return number(v) + " s"
 	case Microseconds:
 		return number(v) + " µs"
+	case MillisecondsPerSecond:
+		return number(v) + " ms/s"
+	case GigabytesPerDay:
+		return number(v) + " GB a day"
 	default:
 		return number(v) + " B"
 	}

@@ -1,5 +1,5 @@
 // Package workloads defines the benchmark's workloads. [Load] measures throughput and
-// latency, and [Failover] kills leaders. Each returns report rows.
+// latency, [Failover] kills leaders, and [Rest] measures idle clusters. Each returns report rows.
 //
 // A workload is one operation, such as acquire, with a number of concurrent clients (also called callers). It is
 // measured on each system in turn, for several rounds. Each measurement is a sample, and a rowPlan turns the samples

@@ -29,6 +29,7 @@ type Plan struct {
 	Warm, Window time.Duration
 	// Kills is the number of leader kills per system.
 	Kills int
+	Rest  RestPlan
 }
 
 // NotInstalled marks a missing system.
@@ -38,6 +39,7 @@ const NotInstalled = "not installed"
 type Results struct {
 	Rows   []report.Row // throughput and latency
 	Costs  []report.Row // resource usage
+	Rest   []report.Row // resource usage of idle clusters
 	Faults []string     // error messages
 }
 
@@ -45,6 +47,7 @@ type Results struct {
 func (f *Results) Add(other Results) {
 	f.Rows = append(f.Rows, other.Rows...)
 	f.Costs = append(f.Costs, other.Costs...)
+	f.Rest = append(f.Rest, other.Rest...)
 	f.Faults = append(f.Faults, other.Faults...)
 }
 

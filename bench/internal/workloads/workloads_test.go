@@ -83,6 +83,10 @@ func TestPhasesProduceFigures(t *testing.T) {
 		}
 	})
 	t.Run("tls", func(t *testing.T) { checkCostOfTLS(t, clusters) })
+	t.Run("rest", func(t *testing.T) {
+		found := workloads.Rest(t.Context(), clusters, workloads.RestPlan{Rounds: 2, Window: 100 * time.Millisecond})
+		checkResults(t, workloads.Results{Rows: found.Rest, Faults: found.Faults})
+	})
 	t.Run("failover", func(t *testing.T) {
 		checkResults(t, workloads.Failover(t.Context(), workloads.Targets(clusters), 1, progress))
 	})
