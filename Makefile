@@ -425,3 +425,8 @@ bench-overload: build ## flood a proxy that has a quarter of a core (Linux, root
 .PHONY: bench-sqlite
 bench-sqlite: build ## measure leasenode proxy --sqlite (Linux, SeaweedFS); writes bench/SQLITE.md
 	$(call run-bench,sqlite) --out SQLITE.md $(ARGS)
+
+# Takes 2 minutes. ARGS="--only go,cli" selects interfaces.
+.PHONY: bench-interfaces
+bench-interfaces: build typescript ## time the CLI, HTTP and the clients at two sizes (Linux, npm, aiohttp); writes bench/INTERFACES.md
+	$(call run-bench,interfaces) --out INTERFACES.md $(ARGS)

@@ -19,6 +19,7 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/etcdmember"
 	"github.com/leasenode/leasenode/bench/internal/fleet"
 	"github.com/leasenode/leasenode/bench/internal/gray"
+	"github.com/leasenode/leasenode/bench/internal/interfaces"
 	"github.com/leasenode/leasenode/bench/internal/peers"
 	"github.com/leasenode/leasenode/bench/internal/proc"
 	"github.com/leasenode/leasenode/bench/internal/report"
@@ -29,12 +30,13 @@ import (
 
 const usage = `usage: bench SUITE [flags]
 
-  peers    throughput, latency, failover and the cost at rest
-  fleet    the largest fleet that survives a failure, many leases, overload and outages
-  gray     slow disks, slow links and silent leaders
-  tenants  takeover, deployments, leader faults and throughput of leasenode proxy
-  sqlite   writes, reads, wakes, moves, standbys and idle tenants with leasenode proxy --sqlite
-  overload floods of a leasenode proxy that has a quarter of a core
+  peers      throughput, latency, failover and the cost at rest
+  fleet      the largest fleet that survives a failure, many leases, overload and outages
+  gray       slow disks, slow links and silent leaders
+  tenants    takeover, deployments, leader faults and throughput of leasenode proxy
+  sqlite     writes, reads, wakes, moves, standbys and idle tenants with leasenode proxy --sqlite
+  overload   floods of a leasenode proxy that has a quarter of a core
+  interfaces acquire, renew, list, history and watch through the CLI, HTTP and the clients
 
 "bench SUITE --help" lists the flags.
 `
@@ -71,12 +73,13 @@ func start(args []string, stdout, stderr io.Writer) int {
 		return exit(1, gray.ServeTrial(ctx, args[1]))
 	}
 	suites := map[string]suite.Suite{
-		"peers":    &peers.Suite{},
-		"fleet":    &fleet.Suite{},
-		"gray":     &gray.Suite{},
-		"tenants":  &tenants.Suite{},
-		"sqlite":   &tenants.SQLiteSuite{},
-		"overload": &tenants.OverloadSuite{},
+		"peers":      &peers.Suite{},
+		"fleet":      &fleet.Suite{},
+		"gray":       &gray.Suite{},
+		"tenants":    &tenants.Suite{},
+		"sqlite":     &tenants.SQLiteSuite{},
+		"overload":   &tenants.OverloadSuite{},
+		"interfaces": &interfaces.Suite{},
 	}
 	if len(args) == 0 || suites[args[0]] == nil {
 		fmt.Fprint(stderr, usage)

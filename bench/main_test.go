@@ -33,11 +33,12 @@ func TestMain(m *testing.M) {
 
 func TestInvalidArguments(t *testing.T) {
 	for name, lines := range map[string][]string{
-		"":       {"", "x"},
-		"peers":  {"--only lod", "all", "--no-such-flag"},
-		"fleet":  {"x", "--scenarios x", "--systems etcd", "--ttl 1500ms", "--lease-scale 0", "--node-cores -1"},
-		"gray":   {"--faults x", "--faults peer-rtt", "--faults busy=1s", "--systems x", "--ttl 1500ms", "--parallel 0"},
-		"sqlite": {"x", "--only takeover"},
+		"":           {"", "x"},
+		"peers":      {"--only lod", "all", "--no-such-flag"},
+		"fleet":      {"x", "--scenarios x", "--systems etcd", "--ttl 1500ms", "--lease-scale 0", "--node-cores -1"},
+		"gray":       {"--faults x", "--faults peer-rtt", "--faults busy=1s", "--systems x", "--ttl 1500ms", "--parallel 0"},
+		"sqlite":     {"x", "--only takeover"},
+		"interfaces": {"x", "--only rust"},
 	} {
 		for _, line := range lines {
 			var stderr bytes.Buffer

@@ -59,6 +59,15 @@ func (l *Leasenode) Acquire() measure.Call {
 	}
 }
 
+// Prefix returns the prefix of all the keys that l acquires.
+func (l *Leasenode) Prefix() string { return l.keys.prefix }
+
+// Fill acquires n more keys.
+func (l *Leasenode) Fill(ctx context.Context, n int) error {
+	_, err := l.prepare(ctx, preparers, n)
+	return err
+}
+
 // Renew acquires a key for each caller, and renews it with one call each time.
 func (l *Leasenode) Renew(ctx context.Context, callers int) (measure.Call, error) {
 	records, err := l.prepare(ctx, callers, callers)
@@ -78,7 +87,6 @@ func renewal(r lease.Record) lease.RenewRequest {
 // BatchRenew acquires as many keys for each caller as fit into one BatchRenew, and renews
 // all of them in one call each time.
 func (l *Leasenode) BatchRenew(ctx context.Context, callers int) (measure.Call, error) {
-	const preparers = 128
 	records, err := l.prepare(ctx, preparers, callers*lease.MaxBatchRenew)
 	if err != nil {
 		return nil, err
@@ -113,6 +121,9 @@ func withWriteTimeout(call measure.Call) measure.Call {
 		return call(ctx, caller)
 	}
 }
+
+// preparers is how many callers acquire the keys of a large setup.
+const preparers = 128
 
 // prepare acquires n keys with the given number of concurrent callers. An earlier workload may have saturated the
 // cluster, so it retries whenever the cluster asks for that.
