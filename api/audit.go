@@ -38,7 +38,7 @@ func logChange(log hclog.Logger, c auditedCall, more ...any) {
 		"identity", hclog.Quote(c.identity),
 		"method", methodName(c.method),
 		"request", requestText(c.request),
-		"error", c.err,
+		"error", loggedError(c.err),
 	}
 	log.Info("administrative request", append(fields, more...)...)
 }
@@ -49,6 +49,14 @@ func requestText(request any) string {
 		return fmt.Sprintf("a step of %d bytes", len(restore.GetStep()))
 	}
 	return fmt.Sprintf("%.500s", fmt.Sprint(request))
+}
+
+// loggedError abbreviates an error for the log, because it can quote what a client has sent. nil stays nil.
+func loggedError(err error) any {
+	if err == nil {
+		return nil
+	}
+	return fmt.Sprintf("%.4096s", err.Error())
 }
 
 // forwardedAudit is an interceptor on the peer port. It logs the calls that have a forwardedIdentity header,

@@ -1,6 +1,7 @@
 package api_test
 
 import (
+	"context"
 	"crypto/sha256"
 	"fmt"
 	"strings"
@@ -8,7 +9,9 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/api/leasepb"
@@ -109,4 +112,38 @@ func TestFailureLogNamesKeyAndOwner(t *testing.T) {
 	require.Error(t,
 		errOf(client.Acquire(testContext(t), &leasepb.AcquireRequest{Key: long, Owner: long, TtlMs: 1000})))
 	require.NotContains(t, log.String(), long)
+}
+
+// Permissions are checked before the size of the arguments.
+func TestLogAbbreviatesOversizedInput(t *testing.T) {
+	policy, err := access.Parse(fmt.Appendf(
+		nil,
+		"rules: [{identities: [bob], permissions: [admin], keys: ['*']}, "+
+			"{identities: [eve], permissions: [hold], keys: ['jobs/*'], owner: eve}]\n"+
+			"tokens: [{identity: bob, sha256: %x}, {identity: eve, sha256: %x}]",
+		sha256.Sum256([]byte("bob")), sha256.Sum256([]byte("eve")),
+	))
+	require.NoError(t, err)
+	log := &logtest.Buffer{}
+	n := startWith(t, "n1", func(_ *fakeNode, n *api.Config) {
+		n.Access, n.Logger = access.NewControl(policy), hclog.New(&hclog.LoggerOptions{Output: log, Level: hclog.Debug})
+	})
+	as := func(token string) context.Context {
+		return metadata.AppendToOutgoingContext(testContext(t), "authorization", "Bearer "+token)
+	}
+	huge := "x" + strings.Repeat("é", 100_000) // the limits fall within a character
+	leases, cluster := leasepb.NewLeaseServiceClient(n.public), leasepb.NewClusterServiceClient(n.public)
+
+	for _, err := range []error{
+		errOf(leases.Acquire(as("eve"), &leasepb.AcquireRequest{Key: huge, Owner: "eve", TtlMs: 1000})),
+		errOf(leases.Acquire(as("eve"), &leasepb.AcquireRequest{Key: "jobs/1", Owner: huge, TtlMs: 1000})),
+		errOf(leases.List(as("eve"), &leasepb.ListRequest{Prefix: huge})),
+	} {
+		require.Equal(t, codes.PermissionDenied, status.Code(err))
+	}
+	err = errOf(cluster.ChangeMember(as("bob"), &leasepb.ChangeMemberRequest{Action: "add", Id: huge}))
+	require.Equal(t, codes.InvalidArgument, status.Code(err))
+
+	require.Less(t, len(log.String()), 16<<10)
+	require.Contains(t, log.String(), "as owner")
 }

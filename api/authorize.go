@@ -153,5 +153,5 @@ func (a *authorizer) check(client access.Credentials, need access.Requirement) e
 }
 
 func (a *authorizer) logRejection(err error, more ...any) {
-	a.denialLogRate.Do(func() { a.log.Warn("access denied", append([]any{"error", err}, more...)...) })
+	a.denialLogRate.Do(func() { a.log.Warn("access denied", append([]any{"error", loggedError(err)}, more...)...) })
 }

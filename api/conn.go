@@ -141,7 +141,7 @@ func (c connCredentials) handshake(raw net.Conn, run func() error) error {
 	err := connlimit.Of(raw).Handshake(run)
 	if err != nil {
 		c.mismatches.Do(func() {
-			c.logger.Warn("client TLS handshake failed", "client", raw.RemoteAddr().String(), "error", err)
+			c.logger.Warn("client TLS handshake failed", "client", raw.RemoteAddr().String(), "error", loggedError(err))
 		})
 	}
 	return err

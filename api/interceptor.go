@@ -125,7 +125,7 @@ func (o observer) unary(
 	code := o.codeOf(ctx, began, err)
 	o.metrics.observe(info.FullMethod, code, req, took)
 	if err != nil && o.logger.IsDebug() {
-		fields := append(requestFields(req), "method", info.FullMethod, "took", took, "error", err)
+		fields := append(requestFields(req), "method", info.FullMethod, "took", took, "error", loggedError(err))
 		o.logger.Debug("request failed", fields...)
 	}
 	return response, err
@@ -158,7 +158,7 @@ func (o observer) stream(
 	}
 	o.metrics.requests.WithLabelValues(methodName(info.FullMethod), o.codeOf(stream.Context(), began, err)).Inc()
 	if err != nil && o.logger.IsDebug() {
-		o.logger.Debug("stream ended", "method", info.FullMethod, "error", err)
+		o.logger.Debug("stream ended", "method", info.FullMethod, "error", loggedError(err))
 	}
 	return err
 }

@@ -281,7 +281,7 @@ type ForbiddenError struct {
 	Key        string
 	Prefix     bool
 	// Owner is the owner in the request. It is set if the client has the permission only for other
-	// owner names.
+	// owner names. Like Key, it is abbreviated if it is too long to be valid.
 	Owner string
 }
 

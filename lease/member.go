@@ -29,7 +29,7 @@ type MemberChange struct {
 	ID     string
 }
 
-func (c MemberChange) String() string { return fmt.Sprintf("%s member %q", c.Action, c.ID) }
+func (c MemberChange) String() string { return fmt.Sprintf("%.80s member %.80q", c.Action, c.ID) }
 
 // MemberError rejects a membership change that is not possible in the cluster's current state. The
 // rejected request changed nothing, but a previous attempt at a replacement may have removed the

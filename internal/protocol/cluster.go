@@ -52,7 +52,7 @@ const (
 // ValidateMemberID returns an [*lease.InvalidError] if id is not a valid node ID.
 func ValidateMemberID(id string) error {
 	if id == "" || len(id) > maxMemberIDBytes || strings.Trim(id, "abcdefghijklmnopqrstuvwxyz0123456789-") != "" {
-		return &lease.InvalidError{Field: "id", Problem: fmt.Sprintf("is %q", id), Limit: MemberIDLimit}
+		return &lease.InvalidError{Field: "id", Problem: fmt.Sprintf("is %.80q", id), Limit: MemberIDLimit}
 	}
 	return nil
 }

@@ -149,7 +149,7 @@ func (p *Policy) Explain(identity string, n Requirement) (Match, error) {
 	forbidden := &lease.ForbiddenError{
 		Identity:   identity,
 		Permission: string(n.Permission),
-		Key:        n.Key,
+		Key:        abbreviate(n.Key, lease.MaxKeyBytes),
 		Prefix:     n.Prefix,
 	}
 	for _, r := range p.rules {
@@ -162,9 +162,18 @@ func (p *Policy) Explain(identity string, n Requirement) (Match, error) {
 		if r.ownerAllowed(identity, n.Owner) {
 			return Match{Line: int(r.line), Owner: r.owner}, nil
 		}
-		forbidden.Owner = n.Owner // only the owner was wrong, so the error names it
+		// Only the owner was wrong, so the error names it.
+		forbidden.Owner = abbreviate(n.Owner, lease.MaxOwnerBytes)
 	}
 	return Match{}, forbidden
+}
+
+// abbreviate shortens an argument that exceeds its limit, which is checked only after the permission.
+func abbreviate(text string, maxBytes int) string {
+	if len(text) <= maxBytes {
+		return text
+	}
+	return strings.ToValidUTF8(text[:maxBytes], "") + "..."
 }
 
 // rule grants permissions to identities.
