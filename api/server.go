@@ -43,8 +43,8 @@ const (
 	connectTimeout = 10 * time.Second
 	// maxStreams limits the calls in flight on a client connection.
 	maxStreams = 1000
-	// maxHeaderBytes limits the headers of a call: a token, a trace context and a cluster ID.
-	maxHeaderBytes = 16 << 10
+	// maxHeaderBytes limits the headers of a call: a token of up to 16 KiB, a trace context and a cluster ID.
+	maxHeaderBytes = 17 << 10
 	// maxPeerCalls replaces maxStreams on the peer port, and is effectively unlimited. A follower forwards the
 	// calls of all its clients on one connection, so one client could use up any fixed limit. The [CallBudget]
 	// limits these calls for each client instead.

@@ -4,13 +4,13 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"os"
 	"path/filepath"
 	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 
+	"github.com/leasenode/leasenode/internal/base/smallfile"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/node/internal/jwtauth"
@@ -34,7 +34,7 @@ func (n *Node) openIssuers(context.Context) (err error) {
 
 // openPolicy reads the policy, which reloadLoop keeps up to date.
 func (n *Node) openPolicy() (*access.Control, error) {
-	text, err := os.ReadFile(n.cfg.Policy)
+	text, err := smallfile.ReadUpTo(n.cfg.Policy, access.MaxPolicyBytes)
 	if err != nil {
 		return nil, fmt.Errorf("read the policy: %w", err)
 	}
@@ -95,7 +95,7 @@ func (p *policyFile) reload() {
 
 // read returns the file's content. Of consecutive failures, it logs only the first.
 func (p *policyFile) read() (text []byte, ok bool) {
-	text, err := os.ReadFile(p.path)
+	text, err := smallfile.ReadUpTo(p.path, access.MaxPolicyBytes)
 	wasUnreadable := p.unreadable.Swap(err != nil)
 	if err != nil && !wasUnreadable {
 		p.logger.Error("cannot read the policy; keeping the previous one", "error", err)

@@ -6,10 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 
 	"github.com/spf13/cobra"
 
+	"github.com/leasenode/leasenode/internal/base/smallfile"
 	"github.com/leasenode/leasenode/internal/server/access"
 )
 
@@ -85,7 +85,7 @@ func (a *app) checkPolicy(path string, q policyQuery) error {
 	if err := q.validate(); err != nil {
 		return &usageError{err}
 	}
-	text, err := os.ReadFile(path)
+	text, err := smallfile.ReadUpTo(path, access.MaxPolicyBytes)
 	if err != nil {
 		return fmt.Errorf("read policy: %w", err)
 	}

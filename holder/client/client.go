@@ -88,8 +88,9 @@ func WithTraceparent(traceparent func(ctx context.Context) string) Option {
 // machine. With [WithDialer], an endpoint is any string that the dialer accepts.
 //
 // Dial does not wait for a connection, so it fails only for invalid arguments, with an
-// [*lease.InvalidError], or for unreadable certificates. The client discovers the other nodes in the
-// background, even while it is idle. List several, so that it can start while one is down.
+// [*lease.InvalidError], for unreadable certificates, or for a malformed token. The client discovers
+// the other nodes in the background, even while it is idle. List several, so that it can start while
+// one is down.
 func Dial(endpoints []string, options ...Option) (*Client, error) {
 	c, err := newConns(endpoints, options)
 	if err != nil {

@@ -3,14 +3,15 @@ package client
 import (
 	"context"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"net"
 	"os"
-	"strings"
 
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"github.com/leasenode/leasenode/internal/base/smallfile"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -21,33 +22,51 @@ type TLSFiles struct{ Cert, Key, CA string }
 
 // WithTokenFile authenticates with the bearer token in a file instead of a client certificate. It
 // requires [WithTLS]. The file is reread so that the token can be rotated, and calls fail if it is
-// unreadable. An empty path means no token.
+// unreadable. It must have one line and at most 16 KiB; otherwise [Dial] and calls fail. An empty path
+// means no token.
 func WithTokenFile(path string) Option {
 	if path == "" {
 		return func(c *conns) { c.dialer.token = nil }
 	}
-	return func(c *conns) {
-		c.dialer.token = func() ([]byte, error) { return os.ReadFile(path) }
-	}
+	return func(c *conns) { c.dialer.token = &tokenSource{path: path} }
 }
 
 // WithToken is like [WithTokenFile], but uses a fixed token.
 func WithToken(token string) Option {
-	return func(c *conns) {
-		c.dialer.token = func() ([]byte, error) { return []byte(token), nil }
-	}
+	return func(c *conns) { c.dialer.token = &tokenSource{fixed: token} }
 }
 
-// tokenSource returns the current token. It is a [credentials.PerRPCCredentials].
-type tokenSource func() ([]byte, error)
+// tokenSource has the current token. It is a [credentials.PerRPCCredentials].
+type tokenSource struct {
+	path  string
+	fixed string // used if path is empty
+}
+
+func (s tokenSource) read() (string, error) {
+	if s.path == "" {
+		return smallfile.ParseToken([]byte(s.fixed))
+	}
+	return smallfile.ReadToken(s.path)
+}
+
+// check rejects a token that no call could send. A missing file may yet appear, and a pipe can be read only once.
+func (s tokenSource) check() error {
+	if info, err := os.Stat(s.path); err == nil && !info.Mode().IsRegular() {
+		return nil
+	}
+	if _, err := s.read(); errors.Is(err, smallfile.ErrRejected) {
+		return fmt.Errorf("load client token: %w", err)
+	}
+	return nil
+}
 
 // GetRequestMetadata implements [credentials.PerRPCCredentials].
 func (s tokenSource) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
-	token, err := s()
+	token, err := s.read()
 	if err != nil {
 		return nil, fmt.Errorf("read client token: %w", err)
 	}
-	return map[string]string{"authorization": "Bearer " + strings.TrimSpace(string(token))}, nil
+	return map[string]string{"authorization": "Bearer " + token}, nil
 }
 
 // RequireTransportSecurity implements [credentials.PerRPCCredentials].
@@ -75,6 +94,11 @@ func (c *conns) loadCredentials() error {
 
 	if err := c.dialer.tls.ValidateClient("tls-", c.dialer.token != nil); err != nil {
 		return err
+	}
+	if c.dialer.token != nil {
+		if err := c.dialer.token.check(); err != nil {
+			return err
+		}
 	}
 	logFailure := func(err error) { c.availability.Log.Error(tlsfiles.Summary(err), "error", err) }
 	source, err := tlsfiles.Open(c.dialer.tls, logFailure, tlsfiles.Allows(x509.ExtKeyUsageClientAuth))

@@ -28,7 +28,7 @@ type dialer struct {
 
 	tls         tlsfiles.Files
 	credentials credentials.TransportCredentials
-	token       tokenSource // nil without one
+	token       *tokenSource // nil without one
 }
 
 // never is a delay that does not pass, and that does not overflow a time.

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/base/atomicfile"
+	"github.com/leasenode/leasenode/internal/base/smallfile"
 )
 
 const (
@@ -129,7 +130,7 @@ func readCA(dir string) (*signer, error) {
 
 func readPEM[T any](path string, parse func([]byte) (T, error)) (T, error) {
 	var none T
-	text, err := os.ReadFile(path)
+	text, err := smallfile.Read(path)
 	if err != nil {
 		return none, err
 	}

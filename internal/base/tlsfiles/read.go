@@ -8,9 +8,10 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"slices"
 	"time"
+
+	"github.com/leasenode/leasenode/internal/base/smallfile"
 )
 
 // This file parses the PEM files for a [Source], and determines when they expire.
@@ -30,7 +31,7 @@ func read(files Files) (material, error) {
 	var certificate tls.Certificate
 	var err error
 	if files.Cert != "" { // a client with a token has none
-		certificate, err = tls.LoadX509KeyPair(files.Cert, files.Key)
+		certificate, err = readKeyPair(files)
 	}
 	if err != nil {
 		if _, missing := errors.AsType[*fs.PathError](err); missing {
@@ -44,7 +45,7 @@ func read(files Files) (material, error) {
 		return material{}, fmt.Errorf("load certificate %s: %w", files.Cert, err)
 	}
 
-	text, err := os.ReadFile(files.CA)
+	text, err := smallfile.Read(files.CA)
 	if err != nil {
 		return material{}, err
 	}
@@ -59,6 +60,18 @@ func read(files Files) (material, error) {
 	}
 	expires, caExpires := expiry(certificate, text)
 	return material{certificate, parsed, text, authorities, expires, caExpires}, nil
+}
+
+func readKeyPair(files Files) (tls.Certificate, error) {
+	cert, err := smallfile.Read(files.Cert)
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+	key, err := smallfile.Read(files.Key)
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+	return tls.X509KeyPair(cert, key)
 }
 
 // expiry returns when this process's certificate stops being accepted, and when its issuers do.

@@ -8,12 +8,11 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"os"
-	"strings"
 	"time"
 
 	"github.com/coreos/go-oidc/v3/oidc"
 
+	"github.com/leasenode/leasenode/internal/base/smallfile"
 	"github.com/leasenode/leasenode/internal/server/access"
 )
 
@@ -26,7 +25,7 @@ const (
 // Connect discovery. It reads all files each time, since they are rotated.
 func fetch(ctx context.Context, from access.KeySource) ([]byte, error) {
 	if from.JWKSFile != "" {
-		return os.ReadFile(from.JWKSFile)
+		return smallfile.Read(from.JWKSFile)
 	}
 	transport, err := newTransport(from)
 	if err != nil {
@@ -72,7 +71,7 @@ type issuerTransport struct {
 func newTransport(from access.KeySource) (*issuerTransport, error) {
 	t := &issuerTransport{base: &http.Transport{Proxy: http.ProxyFromEnvironment, TLSHandshakeTimeout: fetchTimeout}}
 	if from.CAFile != "" {
-		text, err := os.ReadFile(from.CAFile)
+		text, err := smallfile.Read(from.CAFile)
 		if err != nil {
 			return nil, fmt.Errorf("ca_file: %w", err)
 		}
@@ -83,11 +82,11 @@ func newTransport(from access.KeySource) (*issuerTransport, error) {
 		}
 	}
 	if from.TokenFile != "" {
-		text, err := os.ReadFile(from.TokenFile)
+		token, err := smallfile.ReadToken(from.TokenFile)
 		if err != nil {
 			return nil, fmt.Errorf("token_file: %w", err)
 		}
-		t.token = strings.TrimSpace(string(text))
+		t.token = token
 	}
 	return t, nil
 }

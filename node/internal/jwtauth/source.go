@@ -18,6 +18,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/leasenode/leasenode/internal/base/atomicfile"
+	"github.com/leasenode/leasenode/internal/base/smallfile"
 	"github.com/leasenode/leasenode/internal/server/access"
 )
 
@@ -60,7 +61,7 @@ func CheckKeyFiles(policy *access.Policy) error {
 		if issuer.JWKSFile == "" {
 			continue
 		}
-		text, err := os.ReadFile(issuer.JWKSFile)
+		text, err := smallfile.Read(issuer.JWKSFile)
 		if err == nil {
 			_, err = parseKeys(text)
 		}
@@ -99,7 +100,7 @@ func (s *source) savedPath() string {
 // load reads the keys that are on disk. If there are none, the first refresh fetches them or says why not.
 func (s *source) load() {
 	s.keys.Store(&keySet{})
-	if text, err := os.ReadFile(cmp.Or(s.JWKSFile, s.savedPath())); err == nil {
+	if text, err := smallfile.Read(cmp.Or(s.JWKSFile, s.savedPath())); err == nil {
 		if set, err := parseKeys(text); err == nil {
 			s.keys.Store(set)
 			s.saved = text

@@ -13,6 +13,8 @@ import (
 	"path/filepath"
 	"sync"
 	"time"
+
+	"github.com/leasenode/leasenode/internal/base/smallfile"
 )
 
 // Commands such as "leasenode dev restart" run in a process of their own, and must reach the "leasenode dev" that
@@ -165,7 +167,7 @@ func Add(ctx context.Context, dir string, timeout time.Duration) (Added, error) 
 // sendControl sends a request to the control server of dir.
 func sendControl(ctx context.Context, dir string, request controlRequest, timeout time.Duration) (controlReply, error) {
 	notRunning := fmt.Errorf(`no "leasenode dev" is running in %s: start it, or set --data-dir`, dir)
-	text, err := os.ReadFile(filepath.Join(dir, controlFile))
+	text, err := smallfile.Read(filepath.Join(dir, controlFile))
 	if errors.Is(err, os.ErrNotExist) {
 		return controlReply{}, notRunning
 	}

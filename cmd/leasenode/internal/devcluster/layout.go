@@ -13,6 +13,7 @@ import (
 	"github.com/gofrs/flock"
 
 	"github.com/leasenode/leasenode/internal/base/atomicfile"
+	"github.com/leasenode/leasenode/internal/base/smallfile"
 )
 
 // Files in the cluster directory. Run holds the lock until it returns. The control file exists
@@ -45,7 +46,7 @@ type layout struct {
 // readLayout reads the layout in dir, if there is one.
 func readLayout(dir string) (l layout, found bool, err error) {
 	path := filepath.Join(dir, layoutFile)
-	text, err := os.ReadFile(path)
+	text, err := smallfile.Read(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return layout{}, false, nil
 	}

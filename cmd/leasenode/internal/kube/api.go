@@ -16,9 +16,10 @@ import (
 	"io"
 	"net/http"
 	"net/url"
-	"os"
 	"path/filepath"
 	"time"
+
+	"github.com/leasenode/leasenode/internal/base/smallfile"
 )
 
 const (
@@ -113,13 +114,13 @@ type request struct {
 // do sends a request, and decodes the response into result. It reads the credentials each time,
 // because the kubelet rotates them.
 func (r Release) do(ctx context.Context, call request, result any) error {
-	token, tokenErr := os.ReadFile(filepath.Join(r.Credentials, "token"))
-	ca, caErr := os.ReadFile(filepath.Join(r.Credentials, "ca.crt"))
+	token, tokenErr := smallfile.ReadToken(filepath.Join(r.Credentials, "token"))
+	ca, caErr := smallfile.Read(filepath.Join(r.Credentials, "ca.crt"))
 	req, err := http.NewRequestWithContext(ctx, call.method, "https://"+r.Server+call.path, bytes.NewReader(call.apply))
 	if err := errors.Join(tokenErr, caErr, err); err != nil {
 		return err
 	}
-	req.Header.Set("Authorization", "Bearer "+string(bytes.TrimSpace(token)))
+	req.Header.Set("Authorization", "Bearer "+token)
 	if call.apply != nil {
 		req.Header.Set("Content-Type", "application/apply-patch+yaml")
 	}

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/leasenode/leasenode/internal/base/smallfile"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
 )
@@ -62,7 +63,7 @@ func (d Dir) labelPath() string { return filepath.Join(string(d), labelName) }
 func (d Dir) SetLabel(label []byte) error { return os.WriteFile(d.labelPath(), label, 0o600) }
 
 // Label reads what [Dir.SetLabel] has written.
-func (d Dir) Label() ([]byte, error) { return os.ReadFile(d.labelPath()) }
+func (d Dir) Label() ([]byte, error) { return smallfile.Read(d.labelPath()) }
 
 // RemoveKept deletes a kept directory. The label goes last, so that another attempt still finds the rest.
 func (d Dir) RemoveKept() error {

@@ -1,0 +1,78 @@
+// Package smallfile reads files that are needed whole, such as certificates and tokens. It stops at a limit, so that a
+// wrong path cannot exhaust the memory.
+package smallfile
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+)
+
+const (
+	// MaxBytes is the limit of [Read]. A bundle of all public CAs has about a twentieth of that.
+	MaxBytes = 4 << 20
+	// MaxTokenBytes is the limit of [ReadToken] and [ParseToken], including white space.
+	MaxTokenBytes = 16 << 10
+)
+
+// ErrRejected is wrapped by the errors about a file's size or content.
+var ErrRejected = errors.New("it must be")
+
+// Read is [ReadUpTo] with [MaxBytes].
+func Read(path string) ([]byte, error) { return ReadUpTo(path, MaxBytes) }
+
+// ReadUpTo is like [os.ReadFile], but rejects a file of more than limit bytes, which is a multiple of 1 KiB. Each error
+// is an [*fs.PathError].
+func ReadUpTo(path string, limit int) ([]byte, error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+	content, err := io.ReadAll(io.LimitReader(file, int64(limit)+1))
+	if err != nil {
+		return nil, err
+	}
+	if len(content) > limit {
+		return nil, &fs.PathError{Op: "read", Path: path, Err: tooLarge("file", limit)}
+	}
+	return content, nil
+}
+
+func tooLarge(what string, limit int) error {
+	size := fmt.Sprintf("%d KiB", limit>>10)
+	if limit%(1<<20) == 0 {
+		size = fmt.Sprintf("%d MiB", limit>>20)
+	}
+	return fmt.Errorf("the %s is too large: %w at most %s", what, ErrRejected, size)
+}
+
+// ReadToken returns the result of [ParseToken] for a file. Each error is an [*fs.PathError].
+func ReadToken(path string) (string, error) {
+	content, err := ReadUpTo(path, MaxTokenBytes)
+	if err != nil {
+		return "", err
+	}
+	token, err := ParseToken(content)
+	if err != nil {
+		return "", &fs.PathError{Op: "read", Path: path, Err: err}
+	}
+	return token, nil
+}
+
+// ParseToken returns a bearer token without the white space around it. It rejects one that an HTTP header cannot carry.
+// The error does not quote it.
+func ParseToken(text []byte) (string, error) {
+	if len(text) > MaxTokenBytes {
+		return "", tooLarge("token", MaxTokenBytes)
+	}
+	token := bytes.TrimSpace(text)
+	isControl := func(r rune) bool { return (r < ' ' && r != '\t') || r == 0x7f }
+	if bytes.ContainsFunc(token, isControl) {
+		return "", fmt.Errorf("the token has a line break or a control character: %w one line of text", ErrRejected)
+	}
+	return string(token), nil
+}
