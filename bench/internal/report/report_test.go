@@ -58,6 +58,10 @@ func TestDocument(t *testing.T) {
 	document := report.Document{
 		Facts:   []report.Fact{{"CPU", "an example"}, {"command", "`make bench-peers`"}},
 		Results: rows(),
+		Rest: []report.Row{{
+			Section: report.Section{Title: "20 idle locks"}, Work: "written by the leader", Unit: report.GigabytesPerDay,
+			Figures: map[report.System][]float64{report.Etcd: {0}, report.Leasenode: {1.1}},
+		}},
 		Costs: []report.Row{{
 			Section: report.Section{Title: "Acquire, 128 clients"}, Work: "leader CPU", Unit: report.Microseconds,
 			Figures: map[report.System][]float64{report.Etcd: {172}, report.Leasenode: {67}},
