@@ -3,12 +3,9 @@ import { checkTimeout } from './check.js';
 import { UnavailableError } from './errors.js';
 import { Limit } from './limit.js';
 import { keepUnknown } from './outcome.js';
-import { Semaphore } from './semaphore.js';
+import { maxOpenCalls, Semaphore } from './semaphore.js';
 import type { Request, Transport } from './transport.js';
 import { recovery, type CallOptions } from './types.js';
-
-/** Each open call needs a connection, and nodes limit the connections of a host. */
-const maxOpenCalls = 64;
 
 /** Caller applies a client's default timeout, and its limit on open calls. */
 export class Caller {
@@ -16,7 +13,9 @@ export class Caller {
   readonly #openCalls = new Map([
     ['/v1/acquire', new Semaphore(maxOpenCalls)],
     ['/v1/release', new Semaphore(maxOpenCalls)],
+    ['/v1/release-batch', new Semaphore(maxOpenCalls)],
   ]);
+  readonly #openReads = new Semaphore(maxOpenCalls);
 
   constructor(
     readonly transport: Transport,
@@ -41,7 +40,7 @@ export class Caller {
     request.cause = options[recovery]
       ? new UnavailableError(`${request.operation}: request not sent: too many are being retried`)
       : undefined;
-    const semaphore = this.#openCalls.get(request.path);
+    const semaphore = request.mutates ? this.#openCalls.get(request.path) : this.#openReads;
     try {
       if (semaphore) {
         const admitted = await semaphore.enter(limit.signal);

@@ -40,6 +40,17 @@ export function checkKey(key: unknown): string {
   return checkText('key', key, 512);
 }
 
+export function checkPrefix(prefix: string): void {
+  const limit = 'a string of at most 512 bytes';
+  const bytes = utf8.encode(prefix).length;
+  if (bytes > 512) {
+    throw new InvalidError('prefix', `has ${bytes} bytes`, limit);
+  }
+  if (/\p{Surrogate}/u.test(prefix)) {
+    throw new InvalidError('prefix', 'has an unpaired surrogate', limit);
+  }
+}
+
 export function checkOwner(owner: unknown): string {
   const text = checkText('owner', owner, 256);
   if (text.trim() === '') {

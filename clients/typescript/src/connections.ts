@@ -12,6 +12,8 @@ const backgroundConnectMs = 2000;
 const replaceIntervalMs = 5000;
 /** A pooled response that takes this long shows a slow but live connection. */
 const slowResponseMs = 100;
+/** Half of the connections that a node allows to one address by default. */
+const manyLongReads = 1000;
 
 /**
  * Connections has the client's pools of HTTP connections, and replaces them if they go silent.
@@ -32,6 +34,8 @@ export class Connections {
   replacedAt = -Infinity;
   /** The open DNS lookups of background requests. Each keeps Node.js running until it ends. */
   backgroundLookups = 0;
+  /** Is told the number of long reads while they have many connections. */
+  onManyLongReads: ((count: number) => void) | undefined;
   /** When a pooled connection last delivered a slow response, and so proved to be alive. */
   #slowResponseAt = -Infinity;
   /** The start time of each long read in progress, by its timeout. */
@@ -143,6 +147,9 @@ export class Connections {
    */
   async longRead<T>(limit: Limit, reading: Promise<T>): Promise<T> {
     this.#longReads.set(limit, performance.now());
+    if (this.pooled && this.#longReads.size >= manyLongReads) {
+      this.onManyLongReads?.(this.#longReads.size);
+    }
     try {
       return await reading;
     } finally {

@@ -1,6 +1,7 @@
 // Conversion to and from the HTTP API. Malformed responses throw, and the caller decides whether
 // that makes the outcome unknown.
 
+import { checkKey, checkPrefix } from './check.js';
 import {
   HeldError,
   InvalidError,
@@ -250,6 +251,12 @@ export function failure(f: Fields): LeaseError {
 export function queryOf(values: Record<string, unknown>): string {
   const query = new URLSearchParams();
   for (const [field, value] of Object.entries(values)) {
+    // The URL would turn an unpaired surrogate into another character, and so into another key.
+    if (field === 'key' && value) {
+      checkKey(value);
+    } else if (field === 'prefix' && value) {
+      checkPrefix(String(value));
+    }
     if (value !== undefined) {
       query.set(field, String(value));
     }

@@ -14,7 +14,7 @@ export class PollBudget {
   confirmed = false;
   /** A poll has taken a token, which is not earned back yet. */
   paid = false;
-  priority: Priority = 'normal';
+  priority: Extract<Priority, 'normal' | 'spare'> = 'normal';
   /** The number of the newest poll with an outcome. Being overdue counts as one. */
   #newestOutcome = 0;
 

@@ -1,5 +1,8 @@
 import { settled } from './limit.js';
 
+/** Each open call needs a connection, and nodes limit the connections of a host. */
+export const maxOpenCalls = 64;
+
 /** Semaphore admits a limited number of callers at a time, in order. */
 export class Semaphore {
   readonly #waiting = new Set<() => void>();
@@ -9,13 +12,21 @@ export class Semaphore {
     this.#freeSlots = size;
   }
 
+  /** Admits the caller if that needs no wait. It must then call `leave`. */
+  tryEnter(): boolean {
+    if (this.#freeSlots === 0) {
+      return false;
+    }
+    this.#freeSlots--;
+    return true;
+  }
+
   /**
    * Resolves to true when the caller is admitted and must call `leave`, or to false if `signal`
    * ends its wait.
    */
   async enter(signal: AbortSignal): Promise<boolean> {
-    if (this.#freeSlots > 0) {
-      this.#freeSlots--;
+    if (this.tryEnter()) {
       return true;
     }
 

@@ -14,6 +14,7 @@ import { LeaseError, UnavailableError, WrongClusterError } from './errors.js';
 import { ClusterGuard, type GuardOptions } from './guard.js';
 import { clusterIdHeader, type Identity } from './identity.js';
 import { unlessAborted } from './limit.js';
+import { PollSlots } from './pollslot.js';
 import { HedgePolicy, pollHedgeMs } from './retry.js';
 import { UnexpectedResponseError, describe, noResponseError } from './unanswered.js';
 import { Upkeep } from './upkeep.js';
@@ -97,6 +98,7 @@ export class Transport {
   /** For the requests that linger, whose latency says nothing about the others. */
   readonly lingeringHedges = new HedgePolicy();
   readonly budget = new Budget();
+  readonly pollSlots = new PollSlots();
   readonly upkeep: Upkeep;
   readonly #guard: ClusterGuard;
   readonly #getToken: () => string | Promise<string>;
@@ -111,6 +113,7 @@ export class Transport {
     this.#getToken = options.token;
     this.endpoints = new Endpoints(endpoints);
     this.warnings = options.warnings;
+    this.connections.onManyLongReads = (count) => this.warnings.manyLongReads(count);
     this.upkeep = new Upkeep(this, options);
   }
 

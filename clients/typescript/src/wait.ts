@@ -5,6 +5,7 @@ import { onAbort } from './limit.js';
 import { keepUnknown } from './outcome.js';
 import { PollBudget } from './pollbudget.js';
 import { Poller } from './poller.js';
+import { PollSlot } from './pollslot.js';
 import { requestedDelay } from './retry.js';
 import type { Transport } from './transport.js';
 import type { Result } from './types.js';
@@ -79,6 +80,9 @@ export class Wait {
   readonly #createdAt = performance.now();
   /** Cancels the open polls when the wait is over. */
   readonly #cancelPolls = new AbortController();
+  readonly #slot = new PollSlot(this.#cancelPolls.signal, () => this.#onSlot());
+  /** The polls that have not ended, including overdue ones. */
+  #openPolls = 0;
   #timer: ReturnType<typeof setTimeout> | undefined;
   /** Ends `run`. It is undefined once the wait is over. */
   #settle:
@@ -87,6 +91,11 @@ export class Wait {
 
   /** The wait has no place in the queue: the next poll is the first, or follows a failure. */
   #joiningQueue = true;
+  /**
+   * The wait had to queue for its slot. Its first poll is then short and is not replaced early, so
+   * that it soon passes the slot on, and a grant leaves no poll whose cancellation closes a connection.
+   */
+  #inBurst = false;
   /** The number of failures since the key was last reported as held. */
   #failures = 0;
   /** A quota was exceeded for which waiting does not help. */
@@ -117,11 +126,12 @@ export class Wait {
     const stopListening = onAbort(signal, () => this.#cancel());
     try {
       return await new Promise((resolve, reject) => {
-        // Leave the budget's queue first: a poll that followed the outcome could be granted.
+        // Stop queuing first: a poll that followed the outcome could be granted.
         const finishing =
           <T>(settle: (outcome: T) => void) =>
           (outcome: T) => {
             this.#transport.budget.dequeue(this.#onToken);
+            this.#slot.finish();
             settle(outcome);
           };
         this.#settle = { resolve: finishing(resolve), reject: finishing(reject) };
@@ -155,9 +165,14 @@ export class Wait {
 
   /** Time in the queue counts against the lease, so a poll lasts at most a quarter of the TTL. */
   #nextPollLengthMs(): number {
-    const joiningMs = this.#ledger.sentCount === 0 ? firstPollMs : rejoinPollMs;
+    const joiningMs = this.#ledger.sentCount === 0 && !this.#inBurst ? firstPollMs : rejoinPollMs;
     const longestMs = this.#joiningQueue ? joiningMs : maxPollMs;
     return Math.floor(Math.min(longestMs, this.#options.ttlMs / 4, this.#pollingLeftMs));
+  }
+
+  #onSlot(): void {
+    this.#inBurst = this.#ledger.sentCount === 0;
+    this.#sendNextPoll();
   }
 
   readonly #onToken = (): void => {
@@ -165,7 +180,7 @@ export class Wait {
     this.#sendNextPoll({ hasToken: true });
   };
 
-  /** Sends the next poll if there is time for one, or queues for its token. */
+  /** Sends the next poll if there is time for one, or queues for its slot or token. */
   #sendNextPoll({ hasToken } = { hasToken: false }): void {
     const ms = this.#nextPollLengthMs();
     const hasPolled = this.#ledger.sentCount > 0;
@@ -175,20 +190,37 @@ export class Wait {
     }
     const leaderKeepsUp = this.#budget.confirmed && this.#ledger.expectedCount <= 1;
     const isFree = hasPolled ? leaderKeepsUp : !this.#options.recovery;
-    if (!isFree && !hasToken) {
+    const { pollSlots } = this.#transport;
+    const hasSlot = this.#slot.admit(isFree ? pollSlots.first : pollSlots[this.#budget.priority]);
+    if (!hasSlot || (!isFree && !hasToken)) {
       if (this.#pollingLeftMs < Infinity) {
-        this.#scheduleNextPoll(this.#pollingLeftMs); // ends the wait if no token comes
+        this.#scheduleNextPoll(this.#pollingLeftMs); // ends the wait if it is not admitted
       }
-      this.#transport.budget.enqueue(this.#onToken, this.#budget.priority);
+      if (hasSlot) {
+        this.#transport.budget.enqueue(this.#onToken, this.#budget.priority);
+      }
       return;
     }
 
     this.#transport.budget.dequeue(this.#onToken);
-    void this.#poller.send(ms);
+    this.#openPolls++;
+    void this.#poller.send(ms).finally(() => this.#onPollEnded());
 
     const nextMs = (ms * 3) / 4; // before this poll ends, so that the wait keeps its place
-    this.#scheduleNextPoll(this.#joiningQueue ? Math.min(secondPollMs, nextMs) : nextMs);
+    this.#inBurst &&= !hasPolled;
+    const joiningMs = this.#inBurst ? firstPollMs : Math.min(secondPollMs, nextMs);
+    this.#scheduleNextPoll(this.#joiningQueue ? joiningMs : nextMs);
     this.#joiningQueue = false;
+  }
+
+  /** Passes the slot on after the last open poll, so that a failing wait does not block others. */
+  #onPollEnded(): void {
+    this.#openPolls--;
+    const hadSlot = this.#openPolls === 0 && this.#slot.leave();
+    const wantedToken = hadSlot && this.#transport.budget.dequeue(this.#onToken);
+    if (wantedToken) {
+      this.#scheduleNextPoll(0); // it needs a slot first
+    }
   }
 
   /** Handles the outcome of a poll. A grant ends the wait. */
@@ -247,11 +279,12 @@ export class Wait {
   #noteHeld(error: HeldError, poll: Poll): void {
     this.#failures = 0;
     this.#ledger.noteHeld(poll);
+    this.#slot.finish();
     this.#lastHeldError = error;
     this.#transport.upkeep.stayConnected = true;
     if (this.#budget.confirmed) {
       const wasHeldBack = this.#transport.budget.dequeue(this.#onToken);
-      if (wasHeldBack) {
+      if (wasHeldBack || this.#inBurst) {
         this.#scheduleNextPoll(0);
       }
     }

@@ -98,6 +98,14 @@ export class Warnings {
     );
   }
 
+  manyLongReads(count: number): void {
+    this.#limited(
+      'connections',
+      maxRepeatMs,
+      `awaited keys and watches use ${count} connections; renewals can fail if they reach ulimit -n or a node's --client-connections`,
+    );
+  }
+
   stillWorking(key: string): void {
     this.#warn(
       `shut down while the work of ${JSON.stringify(key)} was still running; work must obey its signal, and not await the shutdown`,

@@ -202,6 +202,74 @@ for (const state of ['killed', 'frozen']) {
   });
 }
 
+/** Starts 500 calls at once, and returns how many connections they have opened when all are done. */
+async function dialsOfBurst({ nodes, run }, call) {
+  const before = nodes.sent.length;
+  await run(Promise.all(Array.from({ length: 500 }, (_, i) => call(i))));
+  return nodes.sent.slice(before).filter(({ dialed }) => dialed).length;
+}
+
+test('burst of waits or reads opens few connections', async (t) => {
+  const started = await start(t, 1);
+  const { holder, client } = started;
+  const waits = await dialsOfBurst(started, (i) => holder.waitFor(`free${i}`));
+  assert.ok(waits <= 2 * 64, `${waits} connections`); // the first 64 send a second poll
+  const reads = await dialsOfBurst(started, (i) => client.get(`free${i}`));
+  assert.ok(reads <= 64, `${reads} connections`);
+});
+
+for (const kind of ['busy', 'rejected']) {
+  test(`waits for ${kind} keys do not block other waits`, async (t) => {
+    const { holder, run } = await start(t, 0);
+    for (let i = 0; i < 200; i++) {
+      holder.waitFor(`${kind}${i}`).catch(() => {});
+    }
+    const began = performance.now();
+    await run(holder.waitFor('free'));
+    assert.ok(performance.now() - began < 1000);
+  });
+}
+
+test('wait that has no slot can be canceled or time out, and loses none', async (t) => {
+  const { nodes, client, run } = await start(t, 0);
+  nodes.latencyMs = 900;
+  const wait = (key, options) =>
+    client.acquire({ key, owner: 'o', ttlMs: 10_000, waitMs: Infinity, ...options });
+  const fill = (prefix) => Promise.all(Array.from({ length: 64 }, (_, i) => wait(prefix + i)));
+  const first = fill('first');
+  const canceled = wait('canceled', { signal: AbortSignal.timeout(100) });
+  const timedOut = wait('busy', { waitMs: 100 });
+  await run(
+    Promise.all([first, assert.rejects(canceled), assert.rejects(timedOut, { name: 'HeldError' })]),
+  );
+  assert.ok(!nodes.sent.some(({ key }) => key === 'canceled'));
+
+  const began = performance.now();
+  await run(fill('second'));
+  assert.ok(performance.now() - began < 2 * nodes.latencyMs);
+});
+
+test('many awaited keys cause one warning', async (t) => {
+  new Nodes(t);
+  const { client, run, warnings } = simulate(t);
+  const holder = new Holder(client, { owner: 'o' });
+  t.after(() => holder.close());
+  for (let i = 0; i < 1000; i++) {
+    holder.waitFor(`busy${i}`).catch(() => {});
+  }
+  await run(sleep(2000));
+  assert.equal(warnings.filter((text) => text.includes('awaited keys')).length, 1);
+});
+
+test('reads check their key or prefix', async (t) => {
+  const { client } = simulate(t, () => assert.fail('it was sent'));
+  for (const text of ['caf\udce9', 'x'.repeat(513)]) {
+    await assert.rejects(client.list({ prefix: text }), { reason: 'INVALID' });
+    await assert.rejects(client.history({ key: text }), { reason: 'INVALID' });
+    await assert.rejects(client.watch({ key: text }).next(), { reason: 'INVALID' });
+  }
+});
+
 test('renewals get three of four tokens', async (t) => {
   const { nodes, pass } = await start(t, 40);
   for (const node of ['a', 'b', 'c']) {

@@ -21,6 +21,7 @@ import { Holder } from 'leasenode';
 import { Budget } from '../dist/cjs/budget.js';
 import { Connections } from '../dist/cjs/connections.js';
 import { Limit } from '../dist/cjs/limit.js';
+import { maxOpenCalls } from '../dist/cjs/semaphore.js';
 import { simulate } from './simulate.js';
 
 // The hedge delay before any latency is known, and the budget. See retry.ts and budget.ts in src.
@@ -158,14 +159,17 @@ test('wait leaves a silent node although its newest poll is not overdue', async 
   assert.ok(sentAt < 1500, `${sentAt} ms`);
 });
 
-const waitForMany = (client, waitMs) =>
-  Array.from({ length: 100 }, (_, i) => client.acquire({ ...request, key: `k${i}`, waitMs }));
+const waitForMany = (client, waitMs, length = 100) =>
+  Array.from({ length }, (_, i) => client.acquire({ ...request, key: `k${i}`, waitMs }));
 
 // Every response takes 7 s. Until a wait has a response, each further poll of it costs a token.
 test('burst of waits on a slow cluster stays within the budget', async (t) => {
   const { client, attempts, run } = simulate(t, () => after(7000));
-  await run(Promise.all(waitForMany(client, Infinity)));
-  assert.ok(attempts.length <= 100 + burst + 7 * tokensPerSecond, `${attempts.length} attempts`);
+  await run(Promise.all(waitForMany(client, Infinity, maxOpenCalls)));
+  assert.ok(
+    attempts.length <= maxOpenCalls + burst + 7 * tokensPerSecond,
+    `${attempts.length} attempts`,
+  );
 });
 
 // Without a token, the second poll has to wait until the first returns, after 250 ms. The waiter
@@ -176,8 +180,8 @@ test('queued waits overlap their polls with an empty budget', async (t) => {
   );
   t.mock.method(Budget.prototype, 'enqueue', () => {});
   t.mock.method(Budget.prototype, 'dequeue', () => true);
-  await run(Promise.allSettled(waitForMany(client, 10_000)));
-  const [, ...polls] = attempts.filter(({ key }) => key === 'k99');
+  await run(Promise.allSettled(waitForMany(client, 10_000, maxOpenCalls)));
+  const [, ...polls] = attempts.filter(({ key }) => key === `k${maxOpenCalls - 1}`);
   assert.ok(polls[0].at <= 260);
   for (let i = 1; i < 5; i++) {
     assert.ok(polls[i].at < polls[i - 1].at + polls[i - 1].wait_ms, `gap before poll ${i}`);
