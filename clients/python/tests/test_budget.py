@@ -14,6 +14,7 @@ from leasenode._claim import Claim, Options
 from leasenode._connections import Connections
 from leasenode._core import Core
 from leasenode._credentials import Token
+from leasenode._grant import LOST
 from leasenode._identity import Identity
 from leasenode._request import Request
 from leasenode._retry import Endpoints
@@ -132,7 +133,8 @@ class BudgetTest(VirtualTime):
         self.enterContext(mock.patch("leasenode._connections.new_pool", lambda: Pool(self)))
         self.enterContext(mock.patch.object(Connections, "count", count))
         runtime = Runtime()
-        runtime.warn = lambda _: None
+        self.warnings = []
+        runtime.warn = self.warnings.append
         endpoints = Endpoints("abc", runtime.warn)
         self.transport = Transport(runtime, endpoints, Identity(""), None, Token(""), True)
 
@@ -325,6 +327,112 @@ class BudgetTest(VirtualTime):
             self.transport.send = mock.AsyncMock(side_effect=lambda *_, fresh: errors.pop(0))
             with self.assertRaisesRegex(LeaseError, "^OUTCOME_UNKNOWN.*FORBIDDEN"):
                 await core.release(grant)
+
+        self.run_loop(main())
+
+    def check_burst(self, call, connections=64):
+        """Makes 300 calls at once, each with its own key."""
+
+        async def main():
+            self.core = Core(self.transport, {"owner": "o"}, 10)
+            await asyncio.gather(*(call(str(i)) for i in range(300)))
+            self.assertLessEqual(len(self.connections), connections)
+
+        self.run_loop(main())
+
+    def test_burst_of_acquires_opens_few_connections(self):
+        self.check_burst(lambda key: self.acquire(self.core, key))
+
+    def test_burst_of_waits_opens_few_connections(self):
+        two_polls_each = 2 * 64
+        self.check_burst(lambda key: self.acquire(self.core, key, math.inf), two_polls_each)
+
+    def test_burst_of_reads_opens_few_connections(self):
+        self.check_burst(lambda _: Call(self.transport, Request("lease"), 10).run())
+
+    def test_burst_of_releases_opens_few_connections(self):
+        async def main():
+            core = Core(self.transport, {"owner": "o"}, 10)
+            grants = await asyncio.gather(*(self.acquire(core, str(i)) for i in range(600)))
+            await asyncio.gather(*map(core.release, grants[:300]))
+            for grant in grants:
+                grant.end(LOST, "its release takes a token")
+            await asyncio.gather(*map(core.release, grants[300:]))
+            self.assertLessEqual(len(self.connections), 64 + 1)  # one opens the session
+
+        self.run_loop(main())
+
+    def test_long_burst_fences_nobody_and_counts_each_lease_from_its_send(self):
+        async def main():
+            await self.start(1)
+            stop = self.grants[0].stop
+            self.latency = 2
+
+            async def remaining(key):
+                grant = await self.acquire(self.core, key, math.inf)
+                return grant.deadline - self.now
+
+            times = await asyncio.gather(*(remaining(f"k{i}") for i in range(5 * 64)))
+            self.assertAlmostEqual(min(times), 8 - self.latency, delta=0.3)
+            self.assertLessEqual(max(times), 8 - self.latency)
+            self.assertFalse(stop.done)
+
+        self.run_loop(main())
+
+    def check_no_blocking(self, prefix, wait):
+        async def main():
+            core = Core(self.transport, {"owner": "o"}, 60)
+            for i in range(200):
+                self.background(self.acquire(core, f"{prefix}{i}", wait))
+            for _ in range(2):  # during the burst, and after it
+                began = self.now
+                await asyncio.create_task(self.acquire(core, "free"))
+                self.assertLess(self.now - began, 0.5)
+                await asyncio.sleep(2)
+
+        self.run_loop(main())
+
+    def test_waits_for_held_keys_do_not_block_an_acquire(self):
+        self.check_no_blocking("busy", math.inf)
+
+    def test_rejected_waits_do_not_block_an_acquire(self):
+        self.check_no_blocking("rejected", math.inf)
+
+    def test_rejected_acquires_do_not_block_an_acquire(self):
+        self.check_no_blocking("rejected", 0)
+
+    def test_acquire_without_a_slot_times_out_or_is_cancelled_unsent(self):
+        async def main():
+            self.latency = 5
+            core = Core(self.transport, {"owner": "o"}, 10)
+            impatient = Core(self.transport, {"owner": "o"}, 1)
+            first = asyncio.gather(*(self.acquire(core, str(i)) for i in range(64)))
+            await asyncio.sleep(0.1)
+            for wait in 0, 1:
+                self.background(self.acquire(core, "unsent", 100 * wait))
+                began = self.now
+                with self.assertRaisesRegex(LeaseError, "^UNAVAILABLE: nothing was sent"):
+                    await self.acquire(impatient, "unsent too", wait)
+                self.assertLessEqual(self.now - began, wait + 1)
+            for claim in [claim for claim in core._claims if claim.options.key == "unsent"]:
+                await core.finish(claim)
+            await first
+
+            self.latency = 0.1
+            began = self.now
+            await asyncio.gather(*(self.acquire(core, f"k{i}") for i in range(64)))
+            self.assertLess(self.now - began, 0.2, "no slot is lost")
+            self.assertFalse([sent for sent in self.sent if sent.key.startswith("unsent")])
+
+        self.run_loop(main())
+
+    def test_many_awaited_keys_cause_one_warning(self):
+        async def main():
+            core = Core(self.transport, {"owner": "o"}, 10)
+            for i in range(550):
+                self.background(self.acquire(core, f"busy{i}", math.inf))
+            await asyncio.sleep(1.5)
+            self.assertEqual(sum("awaited keys" in text for text in self.warnings), 1)
 
         self.run_loop(main())
 

@@ -7,10 +7,10 @@ import unittest
 from unittest import mock
 
 import leasenode
-from leasenode._connections import REPLACE_INTERVAL, Connections
+from leasenode._connections import REPLACE_INTERVAL, SPARE_CONNECTIONS, Connections
 from leasenode._identity import CLUSTER_ID, Identity
 from leasenode._transport import proxy_error
-from support import TTL, URL, Case, Exchange, Reply, eventually, rejection
+from support import TTL, URL, WAIT_TIMEOUT, Case, Exchange, Reply, eventually, rejection
 
 
 # A firewall can drop connections silently. The client assumes that this has happened when only a
@@ -18,7 +18,7 @@ from support import TTL, URL, Case, Exchange, Reply, eventually, rejection
 # REPLACE_INTERVAL, and shortens the timeouts of its "long reads": waiting acquires and watches.
 class ConnectionsTest(unittest.IsolatedAsyncioTestCase):
     async def test_long_read_ends_early_even_if_the_pool_was_just_replaced(self):
-        connections = Connections()
+        connections = Connections(print)
 
         def report_all_connections_dead():
             # The connections that are older than the fresh request count as dead.
@@ -30,6 +30,25 @@ class ConnectionsTest(unittest.IsolatedAsyncioTestCase):
             self.assertLessEqual(
                 timeout.when(), asyncio.get_running_loop().time() + REPLACE_INTERVAL
             )
+
+    @mock.patch("leasenode._connections.TRIM_INTERVAL", 0.02)
+    async def test_unneeded_connections_are_closed_despite_steady_traffic(self):
+        connections = Connections(print)
+        self.addAsyncCleanup(connections.close)
+
+        async def ping():
+            async with (
+                connections.pool(fresh=False, renewal=False) as pool,
+                pool.post(f"{URL}/v1/ping", json={}) as response,
+            ):
+                self.assertEqual(await response.json(), {})
+
+        await asyncio.gather(*(ping() for _ in range(50)))
+        async with asyncio.timeout(WAIT_TIMEOUT):
+            while connections.count(URL, renewal=False) > SPARE_CONNECTIONS + 1:
+                await ping()
+        self.assertGreaterEqual(connections.count(URL, renewal=False), SPARE_CONNECTIONS)
+        await asyncio.gather(*(ping() for _ in range(50)))  # none gets a closed connection
 
 
 # These tests inject faults between a client and a real node. Case provides:

@@ -77,6 +77,27 @@ class HolderTest(Case):
             with self.fails("INVALID"):
                 call()
 
+    def test_every_call_checks_its_text_before_sending(self):
+        calls = (
+            ("key", self.client.get),
+            ("key", lambda text: asyncio.run(self.client.get_async(text))),
+            ("key", lambda text: self.client.watch(key=text)),
+            ("prefix", lambda text: self.client.watch(prefix=text)),
+            ("key", self.holder.lock),
+            ("owner", lambda text: leasenode.Holder(self.client, owner=text)),
+        )
+        for field, call in calls:
+            controls = () if field == "prefix" else ("a\n", "a\x85")
+            for text in "caf\udce9", "é" * 257, b"a", *controls:
+                with self.subTest(field=field, text=text), self.fails("INVALID") as caught:
+                    call(text)
+                self.assertEqual(caught.exception.metadata["field"], field)
+        with self.fails("INVALID"):
+            leasenode.Holder(self.client, attributes={"file": "caf\udce9"})
+        self.assertEqual(self.proxy.seen, [])
+        for key in "é" * 256, "a%2Fb+c d&e;f#g?h=%e9":
+            self.assertEqual(self.client.get(key).key, key)
+
     def test_work_that_returns_an_unfinished_handle_fails(self):
         finish = threading.Event()
         pool = concurrent.futures.ThreadPoolExecutor()

@@ -64,7 +64,7 @@ class RenewerTest(VirtualTime):
     def test_lingering_request_is_not_hedged_or_measured(self):
         """The leader delays a session renewal on purpose, so its 0.3 s do not show a slow node."""
         transport = mock.Mock(
-            endpoints=Endpoints(["a", "b"], print), hedges=Hedges(), connections=Connections()
+            endpoints=Endpoints(["a", "b"], print), hedges=Hedges(), connections=Connections(print)
         )
         transport.lingering_hedges = Hedges()
 

@@ -16,6 +16,7 @@ from leasenode._connections import Connections
 from leasenode._identity import Pin
 from leasenode._request import Request, Response
 from leasenode._retry import Endpoints, Hedges
+from leasenode._slots import SLOTS_PER_LINE, Slots
 from leasenode._wait import Wait
 from support import VirtualTime
 
@@ -48,7 +49,8 @@ class WaitTest(VirtualTime):
             endpoints=Endpoints(["a", "b", "c"], mock.Mock()),
             budget=Budget(),
             hedges=Hedges(),
-            connections=Connections(),
+            connections=Connections(print),
+            slots=Slots(),
             send=send,
         )
         self.run_loop(main())
@@ -56,8 +58,8 @@ class WaitTest(VirtualTime):
 
     def test_burst_on_a_slow_cluster_stays_within_the_budget(self):
         """Each response takes 7 s."""
-        polls = self.simulate(lambda *_: asyncio.sleep(7))
-        first_polls, initial_tokens, regained_tokens = 100, 16, 7
+        polls = self.simulate(lambda *_: asyncio.sleep(7), waits=SLOTS_PER_LINE)
+        first_polls, initial_tokens, regained_tokens = SLOTS_PER_LINE, 16, 7
         self.assertLessEqual(len(polls), first_polls + initial_tokens + regained_tokens)
 
     def test_queued_wait_overlaps_its_polls_with_an_empty_budget(self):

@@ -10,6 +10,7 @@ replaces a failed one. A hedge is an extra attempt that is sent while a slow one
 
 A call also ends when its time is up, or after a "rejection": an error that a retry would only
 repeat, such as LEASE_HELD. Retries and hedges wait for a token; see _budget.py.
+In a burst, the call first waits for a slot; see _slots.py.
 """
 
 import asyncio
@@ -23,6 +24,7 @@ from ._clock import MAX_SLEEP, now
 from ._errors import UNSERVED, LeaseError, is_conclusive
 from ._request import Request, Response
 from ._retry import Endpoints, requested_delay
+from ._slots import SLOTS_PER_LINE, Slot
 from ._transport import Transport
 
 MAX_OPEN_ATTEMPTS = 8
@@ -103,19 +105,45 @@ class Call:
         self._endpoints = transport.endpoints
         self._request = request
         self._hedges = transport.lingering_hedges if request.lingers else transport.hedges
-        self._began = now()
-        self._end = self._began + timeout
-        # From then on, there is no time to try every pooled connection, all of which may be dead.
-        self._hurry_at = self._began + timeout / 4
-        self._next_attempt_at = self._began
+        self._end = now() + timeout
+        self._start_clock()
         self._open_attempts: dict[Task, Attempt] = {}
         self._tried_at: dict[str, float] = {}  # by endpoint
         self._ticket: Ticket | None = None  # for the next attempt
         no_response = request.unanswered(self._endpoints.order[0], "no response")
         self._failures = Failures(self._endpoints, no_response)
 
+    def _start_clock(self) -> None:
+        self._began = now()
+        # From then on, there is no time to try every pooled connection, all of which may be dead.
+        self._hurry_at = self._began + (self._end - self._began) / 4
+        self._next_attempt_at = self._began
+
     async def run(self) -> Response:
         """Returns the first successful response, or raises LeaseError."""
+        request = self._request
+        if request.renewal:
+            return await self._make_attempts()
+        slot = self._transport.slots.join(request.path, self._priority() if request.cause else None)
+        try:
+            if not slot.admitted.done():
+                await self._await_slot(slot)
+            return await self._make_attempts()
+        finally:
+            slot.leave()
+
+    async def _await_slot(self, slot: Slot) -> None:
+        """Returns when the call is admitted, or raises if that leaves no time for an attempt."""
+        latest = self._end - MIN_ATTEMPT
+        while not slot.admitted.done() and now() < latest:
+            await completed((), latest, slot.admitted)
+        if now() >= latest:
+            problem = f"nothing was sent: {SLOTS_PER_LINE} other requests are still pending"
+            error = self._request.cause or LeaseError("UNAVAILABLE", problem)
+            raise self._request.final_error(error)
+        self._start_clock()  # the time in the line says nothing about nodes or connections
+
+    async def _make_attempts(self) -> Response:
         try:
             response = await self._send_until_rejected()
             if not response:

@@ -5,7 +5,7 @@ import dataclasses
 from collections.abc import Callable
 from typing import Any
 
-from ._errors import require
+from ._errors import MAX_KEY_BYTES, require, require_text
 from ._grant import Grant
 from ._timing import MAX_TTL, Timing
 
@@ -21,8 +21,7 @@ class Options:
     on_hard_deadline: Callable[[Any], object] | None  # takes the Lease
 
     def __post_init__(self) -> None:
-        valid_key = isinstance(self.key, str) and 0 < len(self.key.encode()) <= 512
-        require(valid_key, "key", "a string of 1 to 512 bytes")
+        require_text(self.key, "key", MAX_KEY_BYTES)
         valid_wait = not isinstance(self.wait, bool) and self.wait >= 0  # True would mean 1 second
         require(valid_wait, "wait", "0 or more seconds, or math.inf")
         require(0 <= self.at_least <= MAX_TTL, "at_least", f"from 0 to {MAX_TTL:.0f} seconds")

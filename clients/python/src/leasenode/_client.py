@@ -14,7 +14,7 @@ from typing import Self
 
 from ._call import Call
 from ._credentials import TLS, Path, Token
-from ._errors import require
+from ._errors import MAX_KEY_BYTES, is_utf8, require, require_text
 from ._fork import PerProcess
 from ._identity import Identity
 from ._records import Record
@@ -138,6 +138,11 @@ class Client:
         lists again. Errors that retrying cannot fix, such as FORBIDDEN, are raised by the loop.
         """
         require(not (key and prefix), "prefix", "empty if key is set")
+        if key:
+            require_text(key, "key", MAX_KEY_BYTES)
+        else:
+            valid = is_utf8(prefix) and len(prefix.encode()) <= MAX_KEY_BYTES
+            require(valid, "prefix", f"a string of at most {MAX_KEY_BYTES} bytes of UTF-8")
         query = {"key": key} if key else {"prefix": prefix}
         query["sync"] = "true"
         query["renewals"] = str(renewals).lower()
@@ -188,6 +193,7 @@ class Client:
         )
 
     async def _get(self, key: str) -> Record:
+        require_text(key, "key", MAX_KEY_BYTES)
         request = Request("lease", query={"key": key})
         response = await Call(self._transport, request, self._timeout).run()
         return response.record

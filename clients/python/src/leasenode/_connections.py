@@ -13,22 +13,62 @@ import json
 import math
 import weakref
 from collections import Counter, defaultdict
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 import aiohttp
 from yarl import URL
 
 from ._clock import now
+from ._retry import Throttle
 
 CONNECT_TIMEOUT = 20.0
 IDLE_TIMEOUT = 50.0  # less than a node's 2 min, and the 60 s of common proxies
 REPLACE_INTERVAL = 5.0  # the minimum time between replacements of the pool
 SLOW_RESPONSE = 0.1  # a pooled response that takes this long shows a slow but live connection
+SPARE_CONNECTIONS = 16  # the unneeded connections that a pool keeps to each node
+TRIM_INTERVAL = 10.0  # as long as the longest poll, so that waits keep the connections they reuse
+MANY_LONG_READS = 500  # half of the usual limit on a process's file descriptors
+
+
+class IdleConnections:
+    """Closes a pool's connections to one node that it has not needed for a TRIM_INTERVAL.
+
+    An idle timeout is not enough: newer versions of aiohttp use the connections in rotation, so a
+    little traffic keeps all of them open.
+    """
+
+    def __init__(self) -> None:
+        self._idle: dict[Any, None] = {}  # aiohttp's protocols, as an ordered set
+        self._fewest = 0  # the lowest number of them in this interval
+        self._timer: asyncio.TimerHandle | None = None
+
+    def take(self, protocol: Any) -> None:
+        self._idle.pop(protocol, None)
+        self._fewest = min(self._fewest, len(self._idle))
+
+    def put(self, protocol: Any) -> None:
+        self._idle[protocol] = None
+        if not self._timer:
+            self._start_interval()
+
+    def _start_interval(self) -> None:
+        self._idle = {protocol: None for protocol in self._idle if protocol.is_connected()}
+        self._fewest = len(self._idle)
+        if self._fewest > SPARE_CONNECTIONS:
+            self._timer = asyncio.get_running_loop().call_later(TRIM_INTERVAL, self._trim)
+
+    def _trim(self) -> None:
+        connected = [protocol for protocol in self._idle if protocol.is_connected()]
+        unneeded = self._fewest - (len(self._idle) - len(connected))
+        for protocol in connected[: max(0, unneeded - SPARE_CONNECTIONS)]:
+            protocol.close()
+        self._timer = None
+        self._start_interval()
 
 
 class Connector(aiohttp.TCPConnector):
-    """A connector that remembers its connections, so that they can be counted."""
+    """A connector that remembers its connections, so that they can be counted and trimmed."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -38,10 +78,15 @@ class Connector(aiohttp.TCPConnector):
             resolver=aiohttp.ThreadedResolver(),
         )
         self.protocols: defaultdict[object, weakref.WeakSet[Any]] = defaultdict(weakref.WeakSet)
+        self._idle_by_node: defaultdict[object, IdleConnections] = defaultdict(IdleConnections)
 
     async def connect(self, req: aiohttp.ClientRequest, *args: Any, **options: Any) -> Any:
         connection = await super().connect(req, *args, **options)
-        self.protocols[req.url.host, req.url.port].add(connection.protocol)
+        node, protocol = (req.url.host, req.url.port), connection.protocol
+        self.protocols[node].add(protocol)
+        idle = self._idle_by_node[node]
+        idle.take(protocol)
+        connection.add_callback(lambda: idle.put(protocol))  # runs when the request lets go of it
         return connection
 
 
@@ -60,7 +105,8 @@ class Connections:
                 If no slow request did, the pool counts as dead, and is replaced.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, warn: Callable[[str], None]) -> None:
+        self._warn_of_long_reads = Throttle(warn, interval=600)
         self.replaced_at = -math.inf  # when the shared pool was last replaced
         self._slow_response_at = -math.inf  # when the pool last proved to be slow rather than dead
         self._shared: dict[bool, aiohttp.ClientSession] = {}  # by whether it is for renewals
@@ -115,6 +161,11 @@ class Connections:
         """Like asyncio.timeout, for a long read. Replacing the shared pool shortens it."""
         async with asyncio.timeout(seconds) as timeout:
             self._long_reads[timeout] = now()
+            if len(self._long_reads) >= MANY_LONG_READS:
+                self._warn_of_long_reads(
+                    f"awaited keys and watches use {len(self._long_reads)} connections; renewals "
+                    "can fail if they reach ulimit -n or a node's --client-connections"
+                )
             try:
                 yield timeout
             finally:

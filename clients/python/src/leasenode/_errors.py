@@ -1,11 +1,18 @@
 """The package's errors, and the rules for which of them are worth a retry."""
 
+import re
 from collections.abc import Mapping
+from typing import TypeGuard
 
 from ._records import JSON, Record, parse_record
 
 # These reasons mean that no node has served the request. Another node, or a later attempt, may.
 UNSERVED = frozenset({"UNAVAILABLE", "OUTCOME_UNKNOWN", "WRONG_CLUSTER"})
+
+MAX_KEY_BYTES = 512
+# Python represents a byte that is not UTF-8, as in a file name, by a surrogate. A URL would drop it.
+SURROGATE = re.compile(r"[\ud800-\udfff]")
+CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 
 
 class LeaseError(Exception):
@@ -69,6 +76,16 @@ def require(valid: object, field: str, limit: str) -> None:
     """Unless valid is true, raises INVALID with the message "<field> must be <limit>"."""
     if not valid:
         raise LeaseError("INVALID", f"{field} must be {limit}", {"field": field, "limit": limit})
+
+
+def is_utf8(value: object) -> TypeGuard[str]:
+    return isinstance(value, str) and not SURROGATE.search(value)
+
+
+def require_text(value: object, field: str, max_bytes: int) -> None:
+    """Raises INVALID unless value can be a key or an owner of up to max_bytes."""
+    valid = is_utf8(value) and 0 < len(value.encode()) <= max_bytes and not CONTROL.search(value)
+    require(valid, field, f"a string of 1 to {max_bytes} bytes of UTF-8 without control characters")
 
 
 def parse_error(data: JSON) -> LeaseError:

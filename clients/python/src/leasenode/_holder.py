@@ -26,7 +26,7 @@ from typing import Literal, Self, TypeVar
 from ._claim import Claim, Options
 from ._client import Client
 from ._core import Core
-from ._errors import ClosedError, require
+from ._errors import ClosedError, is_utf8, require, require_text
 from ._fork import PerProcess
 from ._lease import Caller, Lease
 from ._lock import Lock
@@ -69,11 +69,9 @@ class Holder:
         on_hard_deadline: Callable[[Lease], object] | None = None,
     ) -> None:
         require(client is None or isinstance(client, Client), "client", "a Client")
-        require(
-            owner is None or (owner.strip() and len(owner.encode()) <= 256),
-            "owner",
-            "1 to 256 bytes and not blank",
-        )
+        if owner is not None:
+            require_text(owner, "owner", 256)
+            require(owner.strip(), "owner", "1 to 256 bytes and not blank")
         require(renewal in ("automatic", "manual"), "renewal", '"automatic" or "manual"')
         blocking = callable(on_hard_deadline) and not inspect.iscoroutinefunction(on_hard_deadline)
         require(
@@ -83,11 +81,8 @@ class Holder:
         self._manual = renewal == "manual"
         self._on_hard_deadline = on_hard_deadline
         self._attributes = dict(attributes or {})
-        require(
-            all(isinstance(s, str) for pair in self._attributes.items() for s in pair),
-            "attributes",
-            "strings",
-        )
+        texts = [text for pair in self._attributes.items() for text in pair]
+        require(all(map(is_utf8, texts)), "attributes", "strings of UTF-8")
 
         self._client = client or Client()
         self._owner = owner

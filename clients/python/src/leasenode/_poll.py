@@ -18,6 +18,7 @@ from ._budget import Budget, Priority, Ticket
 from ._clock import now
 from ._errors import LeaseError
 from ._retry import requested_delay
+from ._slots import Slot, Slots
 
 MIN_POLL = 0.01
 MAX_POLL = 10.0
@@ -52,6 +53,11 @@ class PollBudget:
         self._confirmed = False  # the newest poll with an outcome got LEASE_HELD on time
         self._newest_outcome_began = -math.inf  # when that poll began
 
+    @property
+    def next_priority(self) -> Priority | None:
+        """The priority of an unconfirmed wait's next token, or None if that poll is free."""
+        return None if self._first_is_free else self._priority
+
     def admit(self, *, expected_responses: int) -> bool:
         """Reports whether a poll that is due may be sent. If not, call it again after `ticket`."""
         leader_keeps_up = self._confirmed and expected_responses <= 1
@@ -81,15 +87,59 @@ class PollBudget:
             self.paid = False
 
 
+class PollSlot:
+    """Makes a wait hold a slot while it has open polls, until one of them returns LEASE_HELD.
+
+    From then on, the wait is in the key's queue. It may stay there forever, so it needs no slot.
+    """
+
+    def __init__(self, slots: Slots) -> None:
+        self._slots = slots
+        self._slot: Slot | None = None
+        self._joined_queue = False
+
+    @property
+    def pending(self) -> Ticket | None:
+        """What to await while the wait is in line for a slot."""
+        return self._slot.admitted if self._slot and not self._slot.admitted.done() else None
+
+    def admit(self, paid_at: Priority | None) -> bool:
+        """Reports whether a poll that is due may be sent. If not, call it again after `pending`."""
+        if not self._joined_queue and not self._slot:
+            self._slot = self._slots.join("acquire", paid_at)
+        return not self.pending
+
+    def on_held(self) -> None:
+        self._joined_queue = True
+        self.leave()
+
+    def leave(self) -> bool:
+        """Gives up the slot. Reports whether there was one."""
+        slot, self._slot = self._slot, None
+        if slot:
+            slot.leave()
+        return slot is not None
+
+
 class PollSchedule:
     """The time of the next poll, and the limit on its length."""
 
     def __init__(self, start: float) -> None:
         self.next_at = start
         self.max_length = FIRST_POLL
+        self._min_interval = 0.0
+
+    def on_burst(self) -> None:
+        """Shortens the next poll, so that a wait for a held key soon passes its slot on.
+
+        A grant gets the usual time to arrive before another poll is sent.
+        """
+        self.max_length = MIN_POLL
+        self._min_interval = FIRST_POLL * NEXT_POLL_SHARE
 
     def on_sent(self, length: float) -> None:
-        self.next_at = now() + length * NEXT_POLL_SHARE
+        self.next_at = now() + max(self._min_interval, length * NEXT_POLL_SHARE)
+        self._min_interval = 0
         self.max_length = MAX_POLL
 
     def on_held(self, open_polls: int) -> None:

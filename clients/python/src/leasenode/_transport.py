@@ -33,6 +33,7 @@ from ._records import JSON
 from ._request import Request, Response
 from ._retry import Endpoints, Hedges, Throttle
 from ._runtime import Runtime
+from ._slots import Slots
 from ._upkeep import Upkeep
 
 MAX_RESPONSE_BYTES = 16 << 20
@@ -77,10 +78,11 @@ class Transport:
 
     def __post_init__(self) -> None:
         self.budget = Budget()
+        self.slots = Slots()
         self.hedges = Hedges()  # decides when a slow attempt gets a second one in parallel
         self.lingering_hedges = Hedges()  # the same, for requests that the leader may delay
         self._queues: weakref.WeakValueDictionary[str, KeyQueue] = weakref.WeakValueDictionary()
-        self.connections = Connections()
+        self.connections = Connections(self.runtime.warn)
         self.runtime.resources.push_async_callback(self.connections.close)
         self.warn_of_self_wait = Throttle(self.runtime.warn, interval=600)
         self._warn_tls = Throttle(self.runtime.warn, interval=60)

@@ -15,10 +15,11 @@ See "Waiting for a key" in docs/reference/write-a-client.md.
 import asyncio
 import math
 
+from ._budget import Ticket
 from ._call import Task, abandon, completed
 from ._clock import now
 from ._errors import UNSERVED, HeldError, LeaseError
-from ._poll import MAX_POLL, MIN_POLL, Poll, PollBudget, PollSchedule
+from ._poll import MAX_POLL, MIN_POLL, Poll, PollBudget, PollSchedule, PollSlot
 from ._request import Request, Response
 from ._transport import Transport
 
@@ -64,6 +65,7 @@ class Wait:
         self._schedule = PollSchedule(self._created)  # says when the next poll is due
         self._newest_url = ""  # the endpoint of the newest poll
         self._budget = PollBudget(transport.budget, first_is_free=not request.cause)
+        self._slot = PollSlot(transport.slots)
         self._overdue_at: dict[str, float] = {}  # by endpoint, since the latest LEASE_HELD
 
     async def run(self, *, began: float, end: float) -> Response | None:
@@ -84,12 +86,12 @@ class Wait:
                 if can_poll_again:
                     if now() >= self._schedule.next_at:
                         self._start_poll(time_left, began)
-                    due_at = math.inf if self._budget.ticket else self._schedule.next_at
+                    due_at = math.inf if self._awaited else self._schedule.next_at
                     wake_at = min(wake_at, due_at, end)
                 else:
                     self._budget.leave_queue()
 
-                # Sleep until a poll ends, becomes overdue, is due to be sent, or gets its token.
+                # Sleep until a poll ends, becomes overdue, is due to be sent, or is admitted.
                 response = await self._receive(until=wake_at)
                 if response:
                     return response
@@ -98,6 +100,12 @@ class Wait:
             self._budget.leave_queue()
             self._assume_open_polls_granted()
             abandon(self._polls)
+            self._slot.leave()
+
+    @property
+    def _awaited(self) -> Ticket | None:
+        """The slot or the token for which a poll that is due waits."""
+        return self._slot.pending or self._budget.ticket
 
     def _assume_open_polls_granted(self) -> None:
         """Records that an open poll may be granted before the leader sees it cancelled."""
@@ -106,6 +114,10 @@ class Wait:
 
     def _start_poll(self, time_left: float, wait_began: float) -> None:
         """Sends a poll of at most time_left seconds if the budget allows it, and plans the next."""
+        has_slot = self._slot.admit(self._budget.next_priority)
+        if not has_slot:
+            self._schedule.on_burst()
+            return
         on_time = sum(not poll.overdue for poll in self._polls.values())
         allowed = self._budget.admit(expected_responses=on_time)
         if not allowed:
@@ -151,7 +163,7 @@ class Wait:
 
     async def _receive(self, until: float) -> Response | None:
         """Waits for polls to end, until the given time. Returns the first grant, or None."""
-        finished = await completed(self._polls, until, self._budget.ticket)
+        finished = await completed(self._polls, until, self._awaited)
         for task in finished:
             poll = self._polls.pop(task)
             outcome = task.result()
@@ -163,7 +175,15 @@ class Wait:
                 self._budget.record_outcome(poll, None)
                 return outcome
             self._on_error(poll, outcome)
+        if finished and not self._polls:
+            self._pass_slot_on()
         return None
+
+    def _pass_slot_on(self) -> None:
+        """Lets others go first, because a wait that keeps failing must not block them."""
+        had_slot = self._slot.leave()
+        if had_slot:
+            self._budget.leave_queue()  # a token is of no use without a slot
 
     def _on_error(self, poll: Poll, error: LeaseError) -> None:
         """Plans the next poll after one has ended in an error, or raises if waiting cannot help."""
@@ -171,6 +191,7 @@ class Wait:
         if error.reason == "LEASE_HELD":  # the normal end of a poll
             self._transport.upkeep.stay_connected = True
             self._overdue_at.clear()
+            self._slot.on_held()
             self._warn_of_self_wait(error)
             self._schedule.on_held(open_polls=len(self._polls))
         elif ends_wait(error):
