@@ -359,7 +359,33 @@ class BudgetTest(VirtualTime):
                 grant.end(LOST, "its release takes a token")
             await asyncio.gather(*map(core.release, grants[300:]))
             self.assertLessEqual(len(self.connections), 64 + 1)  # one opens the session
+            self.assertEqual(sum(sent.path == "release-batch" for sent in self.sent), 2 * (64 + 1))
+            self.assertTrue(all(grant.nothing_to_release for grant in grants))
 
+        self.run_loop(main())
+
+    def test_each_release_of_a_burst_has_its_own_outcome(self):
+        def forbid_one(path, body, serve=serve):
+            if path == "release-batch" and any(item["key"] == "99" for item in body["releases"]):
+                return failure("FORBIDDEN")
+            return serve(path, body)
+
+        async def main():
+            core = Core(self.transport, {"owner": "o"}, 10)
+            grants = await asyncio.gather(*(self.acquire(core, str(i)) for i in range(200)))
+            errors = await asyncio.gather(*map(core.release, grants[:100]), return_exceptions=True)
+            self.assertEqual([e and e.reason for e in errors], [None] * 99 + ["FORBIDDEN"])
+
+            self.set("abc", "frozen")
+            releases = [core._start_release([grant]) for grant in grants[100:]]
+            errors = await asyncio.gather(*releases, return_exceptions=True)
+            self.assertLessEqual({e.reason for e in errors}, {"OUTCOME_UNKNOWN", "UNAVAILABLE"})
+            self.set("abc", "killed")
+            self.set("abc", "up")
+            await asyncio.sleep(10)
+            self.assertTrue(all(grant.nothing_to_release for grant in grants[100:]))
+
+        self.enterContext(mock.patch(f"{__name__}.serve", forbid_one))
         self.run_loop(main())
 
     def test_long_burst_fences_nobody_and_counts_each_lease_from_its_send(self):

@@ -5,17 +5,56 @@ must go on, or the key would stay taken until the lease expires. A Grant is the 
 """
 
 import asyncio
+import copy
 import weakref
 from collections.abc import Callable, Coroutine
 from typing import Any
 
 from ._batches import release
 from ._budget import not_sent
+from ._clock import now
 from ._errors import LeaseError, is_transient
 from ._grant import Grant
+from ._retry import requested_delay
+from ._slots import SLOTS_PER_LINE
 from ._transport import Transport
 
 RELEASE_RETRY_DELAY = 0.25  # between calls, each of which retries until its timeout
+GATHER_TIME = 0.01  # how long a SharedRelease waits for further leases
+
+
+class SharedRelease:
+    """Releases the leases of many cleanups together, so that a burst needs few requests."""
+
+    def __init__(self, transport: Transport, timeout: float, cause: LeaseError | None) -> None:
+        self.gathering = True
+        self._transport = transport
+        self._end = now() + timeout
+        self._grants: list[Grant] = []
+        self._task = asyncio.create_task(self._send(cause))
+
+    def add(self, grants: list[Grant]) -> Coroutine[Any, Any, None]:
+        """Adds leases while it is gathering. The result ends as their own release would."""
+        self._grants += grants
+        return self._await_outcome(grants)
+
+    async def _send(self, cause: LeaseError | None) -> LeaseError | None:
+        await asyncio.sleep(GATHER_TIME)
+        self.gathering = False
+        grants, self._grants = self._grants, []
+        try:
+            await release(self._transport, grants, self._end - now(), cause)
+        except LeaseError as error:
+            return error
+        return None
+
+    async def _await_outcome(self, grants: list[Grant]) -> None:
+        error = await asyncio.shield(self._task)
+        if error:
+            # It may concern another lease, so repeat what is left of these leases on their own.
+            cause = copy.copy(error) if is_transient(error) else not_sent()
+            await asyncio.sleep(max(0, min(requested_delay(error), self._end - now())))
+            await release(self._transport, grants, self._end - now(), cause)
 
 
 class Cleanups:
@@ -38,6 +77,10 @@ class Cleanups:
         self._on_ended = on_ended
         # Each running cleanup, with the leases that it releases.
         self._running: dict[asyncio.Task[None], list[Grant]] = {}
+        # The latest shared releases, by their timeout and by whether they are paid.
+        self._shared: weakref.WeakValueDictionary[tuple[float, bool], SharedRelease] = (
+            weakref.WeakValueDictionary()
+        )
         self._overdue: set[Grant] = set()
         self._release_loop_task: asyncio.Task[None] | None = None
         self._retries_stopped = False
@@ -65,7 +108,13 @@ class Cleanups:
     ) -> asyncio.Task[None]:
         """Starts to release leases that are already fenced. If paid, that waits for a token."""
         cause = not_sent() if paid else None
-        return self.start(release(self._transport, grants, timeout, cause), grants)
+        is_burst = len(self._running) >= SLOTS_PER_LINE
+        if not is_burst:
+            return self.start(release(self._transport, grants, timeout, cause), grants)
+        shared = self._shared.get((timeout, paid))
+        if not shared or not shared.gathering:
+            shared = self._shared[timeout, paid] = SharedRelease(self._transport, timeout, cause)
+        return self.start(shared.add(grants), grants)
 
     def start(self, work: Coroutine[Any, Any, None], grants: list[Grant]) -> asyncio.Task[None]:
         """Runs work as a cleanup. grants are the leases that it releases."""
