@@ -55,7 +55,7 @@ func FindDirs(dir string) ([]string, error) {
 
 // hasData reports whether path is a directory that contains node data.
 func hasData(path string) (bool, error) {
-	for _, name := range []string{peer.IdentityFile, storage.LogFile, snapshotsDir} {
+	for _, name := range []string{peer.IdentityFile, storage.LogFile, storage.JournalFile, snapshotsDir} {
 		_, err := os.Stat(filepath.Join(path, name))
 		switch {
 		case err == nil:

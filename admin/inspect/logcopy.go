@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"time"
@@ -35,6 +36,11 @@ func copyLog(ctx context.Context, n *dataDir) (*logCopy, error) {
 		return nil, fmt.Errorf("copy the log: %w", err)
 	}
 	if err := copyFile(ctx, n.logPath(), filepath.Join(dir, storage.LogFile)); err != nil {
+		return nil, fmt.Errorf("copy the log: %w", err)
+	}
+	// Only a node that has crashed needs its journal.
+	err := copyFile(ctx, n.path(storage.JournalFile), filepath.Join(dir, storage.JournalFile))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("copy the log: %w", err)
 	}
 

@@ -65,7 +65,7 @@ func TestSyncsCoverEveryFileAndName(t *testing.T) {
 		maps.Copy(files, replayTrace(t, filepath.Join(traces, trace)))
 	}
 	found := checkSynced(t, root, files)
-	for _, want := range []string{"/raft.db", "/state.bin", "saved.backup", "/leasenode.json", ".ltx"} {
+	for _, want := range []string{"/raft.db", "/raft.journal", "/state.bin", "saved.backup", "/leasenode.json", ".ltx"} {
 		assert.Contains(t, strings.Join(found, " "), want)
 	}
 }

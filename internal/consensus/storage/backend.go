@@ -3,14 +3,17 @@ package storage
 // Backend stores a node's log and vote. All writes and reads of them go through it. A test can
 // wrap the real one with [Config].Wrap, to make the disk fail, hang or return wrong data.
 //
-// There is one Write at a time. Reads can be concurrent with it and with each other.
+// There is one Write at a time. Move and Read can be concurrent with it and with each other.
 type Backend interface {
 	// Write applies c atomically, even across a crash or power loss. When it returns nil, c has
-	// been fsynced. After an error, the outcome is unknown and no further writes follow.
+	// been fsynced. After an error, the outcome is unknown and no further writes follow. The backend
+	// retains the values in c.
 	Write(c LogChange) error
+	// Move makes room in the journal if that is due, so that a later Write need not. It changes no content.
+	Move() error
 	// Read returns a copy of the entry at index, or nil if there is none.
 	Read(index uint64) ([]byte, error)
-	// Close waits for the calls in progress.
+	// Close waits for the calls in progress. It can write, as Move does.
 	Close() error
 }
 

@@ -89,12 +89,16 @@ func WaitForSpace(ctx context.Context, cfg Config) error {
 	ticker := time.NewTicker(spaceCheckInterval)
 	defer ticker.Stop()
 	warned := false
+	needed := uint64(minStartBytes)
+	if hasLog := sizeOf(filepath.Join(cfg.Dir, LogFile)) > 0; hasLog && sizeOf(filepath.Join(cfg.Dir, JournalFile)) == 0 {
+		needed += uint64(cfg.JournalBytes) // a new node has more; see [CheckSpace]
+	}
 	for {
 		free, err := cfg.Free(cfg.Dir)
 		if err != nil {
 			return fmt.Errorf("determine the free space in %s: %w", cfg.Dir, err)
 		}
-		if free >= minStartBytes {
+		if free >= needed {
 			return nil
 		}
 
@@ -105,7 +109,7 @@ func WaitForSpace(ctx context.Context, cfg Config) error {
 		}
 		if !warned {
 			warned = true
-			details := []any{"dir", cfg.Dir, "free", free, "needed", minStartBytes}
+			details := []any{"dir", cfg.Dir, "free", free, "needed", needed}
 			if err != nil { // else there is no ballast file
 				details = append(details, "error", err)
 			}

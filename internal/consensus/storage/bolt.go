@@ -14,7 +14,7 @@ import (
 // LogFile is the name of the log in a data directory.
 const LogFile = "raft.db"
 
-// boltBackend is the [Backend] for raft.db. It stores entries with the library raft-boltdb, which uses bbolt.
+// boltBackend is the [entryStore] for raft.db. It stores entries with the library raft-boltdb, which uses bbolt.
 //
 // Each write also stores the metadata record, which describes the log and has the vote. The record is kept like an
 // entry, at the reserved metadataIndex. It is wrapped in a [seal], whose two extra fields solve two problems:
@@ -100,9 +100,6 @@ func (b *boltBackend) Write(c LogChange) error {
 
 	logs := make([]*raft.Log, 0, 1+len(c.Put))
 	for _, e := range c.Put {
-		if e.Index == metadataIndex {
-			return fmt.Errorf("index %d is reserved for the metadata record", e.Index)
-		}
 		logs = append(logs, boltLog(e.Index, e.Value))
 	}
 

@@ -47,7 +47,7 @@ func openWithDeletionHook(t *testing.T, dir string, do func()) *storage.Stores {
 	cfg := config(t, dir)
 	cfg.Wrap = func(m storage.Backend) storage.Backend {
 		storage.BeforeDeletion(m, do)
-		return m
+		return storage.BypassJournal(m)
 	}
 	return open(t, cfg)
 }
@@ -261,8 +261,9 @@ func TestBoltDetectsLostWriteAfterCrash(t *testing.T) {
 	// End with a deletion. The hook saves the file between its two transactions as the last state.
 	require.NoError(t, s.Logs.DeleteRange(m.last(), m.last()))
 	m.log = m.log[:len(m.log)-1]
-	closeStores(t, s)
 	deleted := readBoltFile(t, dir)
+	closeStores(t, s)
+	require.NoError(t, os.WriteFile(path, deleted, 0o600)) // without the transaction of the stop
 	writeEmptyTransaction(t, path)
 	deletedThenEmpty := readBoltFile(t, dir)
 
@@ -423,7 +424,7 @@ func TestBoltReportsUndecodableValueAsCorrupt(t *testing.T) {
 	cfg.OnFailure = failed.onFailure
 	cfg.Wrap = func(m storage.Backend) storage.Backend {
 		storage.Undecodable(m)
-		return m
+		return storage.BypassJournal(m)
 	}
 	s := open(t, cfg)
 	require.NoError(t, s.Logs.StoreLogs(entries(1, 9, 1)))
@@ -440,7 +441,7 @@ func TestBoltAppendDoesNotRewriteOldEntries(t *testing.T) {
 			cfg := config(t, memdir.New(t))
 			cfg.Wrap = func(m storage.Backend) storage.Backend {
 				backend = m
-				return m
+				return storage.BypassJournal(m)
 			}
 			s := open(t, cfg)
 			old := entries(1, 600, 1)

@@ -50,9 +50,9 @@ func ensureLog(cfg Config, path string) error {
 
 // opened is a log that was verified and opened.
 type opened struct {
-	backend  Backend
-	metadata *metadata
-	file     os.FileInfo
+	backend *boltBackend
+	scan    *boltScan
+	file    os.FileInfo
 }
 
 // openBolt verifies and opens the file.
@@ -92,11 +92,11 @@ func openBolt(path string) (*opened, error) {
 	if err != nil {
 		return nil, openFailed(path, err)
 	}
-	if err := b.sealAfterOpen(sealedTx, scan.metadata); err != nil {
+	if err := b.sealAfterOpen(sealedTx, scan.seal.metadata); err != nil {
 		return nil, errors.Join(openFailed(path, err), b.Close())
 	}
 
-	return &opened{backend: b, metadata: scan.metadata, file: info}, nil
+	return &opened{backend: b, scan: scan, file: info}, nil
 }
 
 // checkLinked returns a [*CorruptError] if path no longer names the opened file. Writes to that file
@@ -161,7 +161,7 @@ func finishDeletion(tx *bbolt.Tx, pending Range) error {
 }
 
 func writeSeal(tx *bbolt.Tx, scan *boltScan) error {
-	sealed := seal{transaction: uint64(tx.ID()), metadata: scan.metadata.encode()}
+	sealed := seal{transaction: uint64(tx.ID()), metadata: scan.seal.metadata}
 	value, err := scan.coder.encode(metadataIndex, sealed.encode())
 	if err != nil {
 		return err
@@ -170,12 +170,12 @@ func writeSeal(tx *bbolt.Tx, scan *boltScan) error {
 }
 
 // sealAfterOpen writes a seal, after checking that only the opening of the file has followed sealedTx.
-func (b *boltBackend) sealAfterOpen(sealedTx uint64, record *metadata) error {
+func (b *boltBackend) sealAfterOpen(sealedTx uint64, record []byte) error {
 	if openingTx := sealedTx + 1; b.transaction != openingTx {
 		return fmt.Errorf("the newest transaction is %d, expected %d: another process wrote to the file",
 			b.transaction, openingTx)
 	}
-	return catchPanic(b.path, func() error { return b.Write(LogChange{Metadata: record.encode()}) })
+	return catchPanic(b.path, func() error { return b.Write(LogChange{Metadata: record}) })
 }
 
 // catchPanic calls do, and returns a [*CorruptError] if bbolt panics, as it can on a corrupt file.

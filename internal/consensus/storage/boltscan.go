@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 )
 
@@ -36,6 +37,9 @@ type boltScan struct {
 	ending boltEnding
 	// pendingFound is the number of pending entries that still exist.
 	pendingFound uint64
+	// checkpoint is nil unless the log continues in the journal, with tail.
+	checkpoint *checkpoint
+	tail       journalTail
 }
 
 // boltEnding is what has happened to a file since its seal was written.
@@ -75,8 +79,8 @@ func endingOf(p *pages, sealed seal) boltEnding {
 	}
 }
 
-// scanBolt verifies the file at path without modifying it. No other process may have it open. If it
-// is corrupt, the result covers the intact prefix.
+// scanBolt verifies the file at path, and its journal if it has one, without modifying them. No other process may have
+// them open. If the log is corrupt, the result covers the intact prefix.
 func scanBolt(path string) (*boltScan, error) {
 	s := &boltScan{scanResult: &scanResult{path: path}, coder: newBoltCoder()}
 	f, err := os.Open(path)
@@ -164,7 +168,22 @@ func (s *boltScan) visitSeal(value []byte) error {
 		return s.corrupt("metadata record", problem)
 	}
 
-	record, err := decodeMetadata(s.seal.metadata)
+	var newest []byte
+	s.checkpoint, newest, err = cutCheckpoint(s.seal.metadata)
+	if err != nil {
+		return s.corrupt("metadata record", err.Error())
+	}
+	if s.checkpoint != nil {
+		s.tail, err = scanJournal(filepath.Dir(s.path), *s.checkpoint)
+		if err != nil {
+			return err
+		}
+	}
+	// The journal only appends, so its newest metadata record describes the entries of both files.
+	if s.tail.blocks > 0 {
+		newest = s.tail.change.Metadata
+	}
+	record, err := decodeMetadata(newest)
 	if err != nil {
 		return s.corrupt("metadata record", err.Error())
 	}
@@ -194,6 +213,11 @@ func (s *boltScan) addPending(index uint64, value []byte) error {
 
 // checkComplete verifies that nothing is missing, and that there is nothing else in the file.
 func (s *boltScan) checkComplete() error {
+	for _, e := range s.tail.change.Put {
+		if err := s.addEntry(e.Index, e.Value); err != nil {
+			return err
+		}
+	}
 	if err := s.finish(); err != nil {
 		return err
 	}

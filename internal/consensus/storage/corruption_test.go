@@ -58,7 +58,7 @@ type original struct {
 func newOriginal(t *testing.T) *original {
 	t.Helper()
 	o := &original{dir: t.TempDir(), vote: vote{current: 9, term: 9, candidate: "n2"}}
-	s := open(t, config(t, o.dir))
+	s := open(t, boltConfig(t, o.dir))
 	require.NoError(t, setTerm(s, 1))
 	for i := uint64(1); i <= 80; i += 4 {
 		require.NoError(t, s.Logs.StoreLogs(entries(i, i+3, 1)))
@@ -199,7 +199,7 @@ func (o *original) checkReport(t *testing.T, r *storage.Report, corruption strin
 // right data if the page was unused.
 func TestBoltDetectsLostWrite(t *testing.T) {
 	dir := memdir.New(t)
-	s := open(t, config(t, dir))
+	s := open(t, boltConfig(t, dir))
 	m := model{log: entries(1, 60, 1)} // the expected content; m.step applies a random operation
 	require.NoError(t, s.Logs.StoreLogs(m.log))
 	var states [][]byte
@@ -226,7 +226,7 @@ func TestBoltRejectsEntriesOfPreviousLeader(t *testing.T) {
 	for name, n := range map[string]uint64{"in one page of many": 300, "in the only page": 20} {
 		dir := t.TempDir()
 		path := filepath.Join(dir, storage.LogFile)
-		s := open(t, config(t, dir))
+		s := open(t, boltConfig(t, dir))
 		require.NoError(t, s.Logs.StoreLogs(entries(1, n, 1)))
 		earlier, err := os.ReadFile(path)
 		require.NoError(t, err)
@@ -417,7 +417,7 @@ func TestOpenRejectsStaleLastEntry(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, errors.Join(s.Logs.DeleteRange(10, 10), s.Logs.StoreLog(entry(10, 2))))
 	lost := storage.LogChange{Put: []storage.Entry{{Index: 10, Value: stale}}, Metadata: backend.metadata}
-	require.NoError(t, backend.Write(lost))
+	require.NoError(t, storage.BypassJournal(backend.Backend).Write(lost))
 	_, err = storage.Open(config(t, crashCopy(t, backend.dir)))
 	require.ErrorContains(t, err, "last entry does not match")
 }

@@ -17,10 +17,12 @@
 //     free space, the "reserve", is kept for a leader's configuration entry.
 //   - A vote's term and candidate are written atomically.
 //
-// # The raft.db file
+// # The files
 //
-// The log and the vote are in one file of raft-boltdb, which uses bbolt. Every write includes the "metadata
+// The log and the vote are in raft.db, a file of raft-boltdb, which uses bbolt. Every write includes the "metadata
 // record". It has the vote, the range of the log, and the checksums at both ends of that range.
+//
+// While the stores are open, and after a crash, the newest writes are in raft.journal. Start with journal.go for that.
 //
 // bbolt has checksums only on its two meta pages. Everything else is verified from there:
 //
@@ -47,8 +49,10 @@
 // # Limitations
 //
 // A disk can acknowledge an fsync and still lose the newest writes, but nothing before them.
-// Lost pages of the last transaction are detected. If the meta page is lost, however, the file looks as it did
-// before that transaction.
+// In the journal, the last write then looks torn, and is dropped. In raft.db, lost pages of the last transaction are
+// detected, but if its meta page is lost, the file looks as it did before.
+//
+// A disk that tears a sector in a power failure leaves a journal that counts as corrupt.
 //
 // If a whole disk returns to an older consistent state, this package cannot detect it. Package peer does, by counting
 // the node's starts. Corruption that occurs while the file is open is found when the entry is read.

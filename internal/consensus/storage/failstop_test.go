@@ -431,9 +431,15 @@ func tear(r *rand.Rand, old, written []byte, complete bool) []byte {
 
 // Writes to a deleted file succeed, but are lost at the next start. The sleeps let the periodic check of the files run.
 func TestDeletedLogFileStopsTheStores(t *testing.T) {
-	for name, remove := range map[string]func(path string) error{
-		"deleted":  os.Remove,
-		"replaced": func(path string) error { return errors.Join(os.Remove(path), os.WriteFile(path, nil, 0o600)) },
+	replace := func(path string) error { return errors.Join(os.Remove(path), os.WriteFile(path, nil, 0o600)) }
+	for name, c := range map[string]struct {
+		file   string
+		remove func(path string) error
+	}{
+		"deleted":          {storage.LogFile, os.Remove},
+		"replaced":         {storage.LogFile, replace},
+		"deleted journal":  {storage.JournalFile, os.Remove},
+		"replaced journal": {storage.JournalFile, replace},
 	} {
 		bubble.Test(t, func(t *testing.T) {
 			cfg := config(t, t.TempDir())
@@ -442,7 +448,7 @@ func TestDeletedLogFileStopsTheStores(t *testing.T) {
 			s := open(t, cfg)
 			time.Sleep(2 * time.Second)
 			require.NoError(t, s.Logs.StoreLog(entry(1, 1)))
-			require.NoError(t, remove(filepath.Join(cfg.Dir, storage.LogFile)))
+			require.NoError(t, c.remove(filepath.Join(cfg.Dir, c.file)))
 			time.Sleep(2 * time.Second)
 			err := s.Logs.StoreLog(entry(2, 1))
 			if _, corrupt := errors.AsType[*storage.CorruptError](err); !corrupt || len(failures) != 1 {

@@ -11,6 +11,7 @@ import (
 const (
 	opOpen      = "open"
 	opWrite     = "write"
+	opMove      = "move"
 	opRead      = "read"
 	opAppend    = "append"
 	opDelete    = "delete"
@@ -47,6 +48,14 @@ func (g *guardedBackend) Write(c LogChange) error {
 		return err
 	}
 	return g.failStop.failure()
+}
+
+// Move trips the fail-stop as a Write does.
+func (g *guardedBackend) Move() error {
+	if err := g.failStop.failure(); err != nil {
+		return err
+	}
+	return g.call(opMove, g.inner.Move)
 }
 
 // Read also works after a failed write, since the caller verifies the result.
@@ -104,5 +113,7 @@ func (g *guardedBackend) Close() error {
 	if g.broken.Load() {
 		return errors.New("log is corrupt and was not closed")
 	}
-	return g.inner.Close()
+	end := g.watchdog.begin(opMove)
+	defer end()
+	return catchPanic(g.path, g.inner.Close)
 }

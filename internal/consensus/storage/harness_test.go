@@ -25,6 +25,9 @@ import (
 // copy.
 const defaultFreeBytes = 70 << 20
 
+// testJournalBytes is small, because tests copy it often.
+const testJournalBytes = 512 << 10
+
 // config returns a configuration for dir with enough free space. A storage failure fails the test.
 func config(t *testing.T, dir string) storage.Config {
 	return storage.Config{
@@ -33,7 +36,16 @@ func config(t *testing.T, dir string) storage.Config {
 		OnHang:    func(err error) { t.Errorf("unexpected OnHang(%v)", err) },
 		IsLeader:  func() bool { return false },
 		Free:      func(string) (uint64, error) { return defaultFreeBytes, nil },
+
+		JournalBytes: testJournalBytes,
 	}
+}
+
+// boltConfig is config for a test of raft.db, which then gets every write.
+func boltConfig(t *testing.T, dir string) storage.Config {
+	cfg := config(t, dir)
+	cfg.Wrap = storage.BypassJournal
+	return cfg
 }
 
 // open opens the stores and closes them when the test ends.
@@ -50,7 +62,7 @@ func closeStores(t *testing.T, s *storage.Stores) {
 	assert.NoError(t, s.Close())
 }
 
-// crashCopy returns a copy of dir as a process crash would leave it.
+// crashCopy returns a copy of dir as a process crash would leave it. No move may be in progress.
 func crashCopy(t *testing.T, dir string) string {
 	t.Helper()
 	for {

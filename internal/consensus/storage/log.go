@@ -128,6 +128,9 @@ func (l *logStore) planAppendLocked(logs []*raft.Log) (LogChange, *metadata, err
 		if log.Index != next.last+1 {
 			return c, nil, fmt.Errorf("entry %d does not follow entry %d", log.Index, next.last)
 		}
+		if log.Index == metadataIndex {
+			return c, nil, fmt.Errorf("index %d is reserved for the metadata record", log.Index)
+		}
 		v, err := encodeEntry(log, next.lastSum)
 		if err != nil {
 			return c, nil, err

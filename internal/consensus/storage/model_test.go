@@ -3,6 +3,7 @@ package storage_test
 import (
 	"os"
 	"slices"
+	"sync"
 	"testing"
 
 	"github.com/hashicorp/raft"
@@ -21,8 +22,17 @@ import (
 func TestStoresMatchModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		dir := memdir.New(t)
+		var copying sync.Mutex
 		reopen := func() *storage.Stores {
-			s, err := storage.Open(config(t, dir))
+			cfg := config(t, dir)
+			cfg.Wrap = func(m storage.Backend) storage.Backend {
+				return faultyMove{m, func() error {
+					copying.Lock()
+					defer copying.Unlock()
+					return m.Move()
+				}}
+			}
+			s, err := storage.Open(cfg)
 			require.NoError(rt, err)
 			return s
 		}
@@ -73,7 +83,9 @@ func TestStoresMatchModel(t *testing.T) {
 				s = reopen()
 			},
 			"crash": func(*rapid.T) {
+				copying.Lock()
 				crashDir := crashCopy(t, dir)
+				copying.Unlock()
 				closeStores(t, s)
 				require.NoError(rt, os.RemoveAll(dir))
 				require.NoError(rt, os.CopyFS(dir, os.DirFS(crashDir)))

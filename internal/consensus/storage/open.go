@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"errors"
 	"io"
 	"path/filepath"
@@ -48,6 +49,8 @@ type Config struct {
 	// Reserve is the free space to keep, in bytes; 0 means 64 MiB. The disk counts as full when less
 	// than max(Reserve, 2 * the largest write so far) is free.
 	Reserve uint64
+	// JournalBytes is the size of a new journal, a multiple of 4 KiB from 16 KiB to 64 MiB; 0 means 4 MiB.
+	JournalBytes int
 	// Wake wakes the watchdog, every 100 ms. If it is nil, a timer does.
 	Wake <-chan time.Time
 	// Wrap, if set, returns a replacement for the real backend, to inject faults.
@@ -61,6 +64,9 @@ func (c Config) withDefaults() Config {
 	if c.Reserve == 0 {
 		c.Reserve = defaultReserve
 	}
+	if c.JournalBytes == 0 {
+		c.JournalBytes = defaultJournalBytes
+	}
 	return c
 }
 
@@ -69,6 +75,9 @@ func (c Config) validate() error {
 	hasCallbacks := c.OnFailure != nil && c.OnHang != nil && c.IsLeader != nil
 	if c.Dir == "" || !hasReporting || !hasCallbacks {
 		return errors.New("storage: Dir, Logger, Registry, OnFailure, OnHang and IsLeader must be set")
+	}
+	if blocks := c.JournalBytes / blockBytes; blocks < minJournalBlocks || blocks > maxJournalBlocks {
+		return errors.New("storage: JournalBytes must be from 16 KiB to 64 MiB")
 	}
 	return nil
 }
@@ -87,7 +96,8 @@ type Stores struct {
 	guard     *guardedBackend
 	store     *store
 	snapshots *snapshotStore
-	checkLog  func() error // fails if the log was deleted or replaced
+	checkLog  func() error // fails if a file of the log was deleted or replaced
+	moveDue   <-chan struct{}
 
 	stop      chan struct{}
 	wg        sync.WaitGroup
@@ -99,10 +109,10 @@ type Stores struct {
 // changed, if the log is corrupt ([*CorruptError]), or if there is a gap between the snapshots and the
 // log ([*GapError]). A corrupt snapshot is skipped if the one before it and the log have all entries.
 func Open(cfg Config) (*Stores, error) {
+	cfg = cfg.withDefaults()
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
-	cfg = cfg.withDefaults()
 	s := &Stores{metrics: newMetrics(cfg.Registry), stop: make(chan struct{})}
 	s.failStop = newFailStop(cfg, s.metrics)
 	s.watchdog = newWatchdog(cfg, s.metrics)
@@ -115,6 +125,7 @@ func Open(cfg Config) (*Stores, error) {
 	s.wg.Go(func() { s.watchdog.logStalls(s.stop) })
 	s.wg.Go(func() { s.space.monitorLoop(s.stop) })
 	s.wg.Go(s.checkFilesLoop)
+	s.wg.Go(s.moveLoop)
 	return s, nil
 }
 
@@ -126,6 +137,18 @@ func (s *Stores) open(cfg Config) error {
 		return err
 	}
 	return s.metrics.register(s)
+}
+
+// moveLoop empties the journal in the background. A failure trips the fail-stop.
+func (s *Stores) moveLoop() {
+	for {
+		select {
+		case <-s.stop:
+			return
+		case <-s.moveDue:
+			_ = s.guard.Move()
+		}
+	}
 }
 
 // checkFilesLoop checks every second whether another process has deleted files that a restart needs. A deleted
@@ -151,6 +174,7 @@ func (s *Stores) checkFilesLoop() {
 //	s.Logs, s.Stable  raft's interfaces for the entries, and for the term and vote
 //	s.store           serializes the writes of both, and adds the metadata record to each write
 //	s.guard           stops the node if a call fails or hangs
+//	journal           the file raft.journal, which has the newest writes
 //	o.backend         the file raft.db
 //
 // The [metadata] record holds the term and vote, the range of the log, and the index of the newest snapshot. It says
@@ -165,14 +189,21 @@ func (s *Stores) openLog(cfg Config) error {
 	if err != nil {
 		return err
 	}
+	journal, journalFile, err := openJournal(cfg, o.backend, o.scan)
+	journalPath := filepath.Join(cfg.Dir, JournalFile)
+	if err != nil {
+		return errors.Join(openFailed(journalPath, err), o.backend.Close())
+	}
+	s.moveDue = journal.moveDue
+	var backend Backend = journal
 	if cfg.Wrap != nil {
-		o.backend = cfg.Wrap(o.backend)
+		backend = cfg.Wrap(backend)
 	}
 
-	s.guard = &guardedBackend{inner: o.backend, path: path, failStop: s.failStop, watchdog: s.watchdog}
+	s.guard = &guardedBackend{inner: backend, path: path, failStop: s.failStop, watchdog: s.watchdog}
 	s.store = &store{backend: s.guard, path: path, failStop: s.failStop}
-	s.checkLog = func() error { return checkLinked(path, o.file) }
-	s.store.newest.Store(o.metadata)
+	s.checkLog = func() error { return cmp.Or(checkLinked(path, o.file), checkLinked(journalPath, journalFile)) }
+	s.store.newest.Store(o.scan.metadata)
 	s.Logs = &logStore{store: s.store, space: s.space, isLeader: cfg.IsLeader}
 	s.Stable = &stableStore{store: s.store}
 	return nil
@@ -231,14 +262,15 @@ func (s *Stores) SnapshotBytes() uint64 {
 func (s *Stores) Err() error { return s.failStop.failure() }
 
 // Close waits for the calls in progress, closes the files, and returns when all goroutines have
-// ended. While the disk hangs, it does not return. Shut raft down first. It is idempotent.
+// ended. If it returns nil, and so does [Stores.Err], the whole log is in raft.db, and the journal is not needed.
+// While the disk hangs, it does not return. Shut raft down first. It is idempotent.
 func (s *Stores) Close() error {
 	s.closeOnce.Do(func() {
+		if s.guard != nil {
+			s.closeErr = s.guard.Close() // while the watchdog runs
+		}
 		close(s.stop)
 		s.wg.Wait()
-		if s.guard != nil {
-			s.closeErr = s.guard.Close()
-		}
 		s.metrics.unregister()
 	})
 	return s.closeErr

@@ -34,6 +34,7 @@ func TestStoresSyncBeforeTheyReturn(t *testing.T) {
 		}))
 	}
 
+	requireSynced("a start", nil)
 	requireSynced("an append", s.Logs.StoreLogs(entries(1, 10, 1)))
 	requireSynced("a single append", s.Logs.StoreLog(entry(11, 1)))
 	requireSynced("a new term", setTerm(s, 2))
@@ -42,6 +43,8 @@ func TestStoresSyncBeforeTheyReturn(t *testing.T) {
 	_, err := takeSnapshot(s, 5, 1, 5000)
 	requireSynced("a snapshot", err)
 	requireSynced("a compaction", s.Logs.DeleteRange(1, 4))
+	requireSynced("an append before the stop", s.Logs.StoreLog(entry(9, 2)))
+	requireSynced("a stop", s.Close())
 }
 
 // dirtyPages returns how many pages of a file have not reached the disk.

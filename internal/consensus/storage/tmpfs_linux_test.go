@@ -153,12 +153,35 @@ func TestRealDiskENOSPCStopsBolt(t *testing.T) {
 	closeStores(t, s)
 
 	// The log is intact, both in a copy on another disk and, once there is space, on this one.
-	checkLog(t, open(t, config(t, crashCopy(t, dir))).Logs, entries(1, last, 1))
+	// The move may have failed during the last append, whose outcome is then unknown.
+	copied := open(t, config(t, crashCopy(t, dir)))
+	if stored, _ := copied.Logs.LastIndex(); stored == last+1 {
+		last++
+	}
+	checkLog(t, copied.Logs, entries(1, last, 1))
 	release()
 	reopened := open(t, config(t, dir))
 	require.NoError(t, reopened.Logs.StoreLogs(entries(last+1, last+20, 1)))
 	checkLog(t, reopened.Logs, entries(1, last+20, 1))
 	closeStores(t, reopened)
+}
+
+// The unmoved entries need more space in raft.db than there is. A start leaves them in the journal.
+func TestRealDiskThatIsFullKeepsNoCrashedNodeFromStarting(t *testing.T) {
+	crashed := t.TempDir()
+	cfg := config(t, crashed)
+	cfg.JournalBytes = 0
+	large := entry(1, 1)
+	large.Data = make([]byte, 900<<10)
+	require.NoError(t, open(t, cfg).Logs.StoreLog(large))
+
+	dir := smallDisk(t, "size=8m")
+	require.NoError(t, os.CopyFS(dir, os.DirFS(crashed)))
+	release := fillDisk(t, dir)
+	s := open(t, config(t, dir))
+	require.NoError(t, castVote(s, 2, "n2"))
+	checkLog(t, s.Logs, []*raft.Log{large})
+	release()
 }
 
 // Nothing depends on a snapshot before it is finished, so ENOSPC only cancels it.

@@ -18,6 +18,7 @@ import (
 	"github.com/leasenode/leasenode/internal/test/clustertest"
 	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/node"
 )
 
 const repository = "../../.."
@@ -149,6 +150,16 @@ func testMixedNodes(t *testing.T, old, current string) {
 		})
 		c.AwaitAgreement()
 	}
+
+	// After a crash, the end of the log is in the journal, so the old binary must wait for a clean stop.
+	c.Kill(2)
+	c.Binary = old
+	c.Start(2)
+	code, output := c.AwaitExit(2)
+	require.Equal(t, node.ExitCorrupt, code)
+	require.Contains(t, output, "upgrade leasenode")
+	c.Binary = current
+	c.Restart(2)
 
 	c.Binary = old
 	c.Restart(1)

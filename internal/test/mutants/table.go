@@ -22,6 +22,7 @@ func Table() []Mutant {
 		members(),
 		versions(),
 		syncs(),
+		journals(),
 		holders(),
 		databases(),
 		health(),

@@ -192,12 +192,15 @@ const (
 	freeWhenHealthy = 14 << 20
 )
 
+// journalBytes is small, so that the writes of a short run fill the journal many times.
+const journalBytes = 256 << 10
+
 // copyTo copies the log, the identity file and the snapshots from one data directory to another. It omits the
 // state machine's file, which is never synced, and which a node rebuilds from the others.
 func (d *drive) copyTo(from, to string) error {
 	d.filesMu.Lock()
 	defer d.filesMu.Unlock()
-	for _, name := range []string{storage.LogFile, peer.IdentityFile} {
+	for _, name := range []string{storage.LogFile, storage.JournalFile, peer.IdentityFile} {
 		if err := copyFile(filepath.Join(from, name), filepath.Join(to, name)); err != nil {
 			return err
 		}

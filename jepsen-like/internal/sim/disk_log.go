@@ -69,6 +69,16 @@ func (b *driveBackend) Write(c storage.LogChange) error {
 	})
 }
 
+// Move and Close change the files too, so a crash must not copy those meanwhile.
+
+func (b *driveBackend) Move() error { return b.proc.drive.commit(b.Backend.Move) }
+
+func (b *driveBackend) Close() error {
+	b.proc.drive.filesMu.Lock()
+	defer b.proc.drive.filesMu.Unlock()
+	return b.Backend.Close()
+}
+
 // failpointsFor returns the two failpoints for the write of c: one cuts the power, and the other causes an error.
 // Delayed appends and deletions have their own failpoints only so that failpoints.go can give them higher probabilities
 // than ordinary writes.

@@ -25,6 +25,7 @@ func (proc *process) openStores(cfg storage.Config) (*storage.Stores, error) {
 	proc.leads.Store(&cfg.IsLeader) // for proc.isLeader
 	cfg.Free = proc.drive.free
 	cfg.Reserve = reserve
+	cfg.JournalBytes = journalBytes
 	cfg.Wake = proc.watchdogTicks
 
 	// The backend is the layer below the log store that writes the files. Disk faults are injected there.

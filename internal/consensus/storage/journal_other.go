@@ -1,0 +1,9 @@
+//go:build !linux
+
+package storage
+
+import "os"
+
+func syncData(f *os.File) error { return f.Sync() }
+
+func dropCache(*os.File) {}

@@ -1,0 +1,106 @@
+package storage
+
+import (
+	"encoding/binary"
+	"fmt"
+	"slices"
+)
+
+// journalTail is the part of a log that is in the journal, and not yet in raft.db.
+type journalTail struct {
+	// change is the sum of those records. It is zero if there are none.
+	change LogChange
+	// newest is the number of the last of them, or that of the checkpoint.
+	newest uint64
+	// blocks is their size, and end the block after them.
+	blocks, end int
+	// highest is the highest number in the file. It exceeds newest if a crash has torn a write.
+	highest uint64
+}
+
+// readRing returns the records that follow a checkpoint, or a [*CorruptError] for the file at path.
+//
+// The record with the highest number may be torn, and was then never acknowledged. Any one of its sectors names the
+// record before it, which was. So that must be whole, and so on back to the checkpoint.
+func readRing(path string, r ring, from checkpoint) (journalTail, error) {
+	corrupt := func(number uint64, problem string) (journalTail, error) {
+		return journalTail{}, &CorruptError{File: path, Location: fmt.Sprintf("record %d", number), Problem: problem}
+	}
+	found, highest, err := r.index(path, from.blocks)
+	if err != nil {
+		return journalTail{}, err
+	}
+	if highest < from.moved {
+		return corrupt(from.moved, "the file is older than "+LogFile+", or belongs to another log")
+	}
+
+	tail := journalTail{newest: from.moved, highest: highest}
+	var changes []LogChange // the newest first
+	for number := highest; number != from.moved; {
+		position, exists := found[number]
+		if !exists {
+			return corrupt(number, "an acknowledged write is missing")
+		}
+		h := r.header(position)
+		if h.previous >= number || h.previous < from.moved {
+			return corrupt(number, "the record does not continue "+LogFile)
+		}
+		payload, end, whole := r.record(position)
+		if !whole && number != highest {
+			return corrupt(number, "an acknowledged write is incomplete")
+		}
+		if whole {
+			c, err := decodeRecord(payload)
+			if err != nil {
+				return corrupt(number, err.Error())
+			}
+			if changes == nil {
+				tail.newest, tail.end, tail.change.Metadata = number, end, c.Metadata
+			}
+			changes = append(changes, c)
+			tail.blocks += h.parts / blockSectors
+		}
+		number = h.previous
+	}
+	for _, c := range slices.Backward(changes) {
+		tail.change.Put = append(tail.change.Put, c.Put...)
+	}
+	return tail, nil
+}
+
+// index verifies the size and all checksums. It returns the position of one sector of each record, and the highest
+// number. An invalid sector is always corruption, because nothing shows what it has held.
+func (r ring) index(path string, blocks int) (found map[uint64]int, highest uint64, err error) {
+	if len(r) != blocks*blockBytes {
+		problem := fmt.Sprintf("file does not have %d bytes", blocks*blockBytes)
+		return nil, 0, &CorruptError{File: path, Location: "file contents", Problem: problem}
+	}
+	found = map[uint64]int{}
+	for position := range r.sectors() {
+		s := r.sector(position)
+		if binary.BigEndian.Uint32(s) != sumSector(s, position) {
+			return nil, 0, &CorruptError{File: path, Location: fmt.Sprintf("sector %d", position), Problem: "checksum mismatch"}
+		}
+		number := r.header(position).number
+		found[number] = position
+		highest = max(highest, number)
+	}
+	return found, highest, nil
+}
+
+// record returns the payloads of the record that has a sector at position, and the block after it, if it is whole.
+func (r ring) record(position int) (payload []byte, end int, whole bool) {
+	h := r.header(position)
+	start := position + r.sectors() - h.part
+	isPossible := h.part < h.parts && h.parts <= r.sectors() && h.parts%blockSectors == 0 && start%blockSectors == 0
+	if !isPossible {
+		return nil, 0, false
+	}
+	for h.part = 0; h.part < h.parts; h.part++ {
+		if r.header(start+h.part) != h {
+			return nil, 0, false
+		}
+		payload = append(payload, r.sector(start + h.part)[sectorPayloadAt:]...)
+	}
+	return payload, (start + h.parts) % r.sectors() / blockSectors, true
+}
