@@ -12,9 +12,11 @@ import (
 // usesGlobalFlag reports whether a global flag has an effect on cmd. Commands that connect to
 // --endpoints use all of them, and --output also formats errors.
 func usesGlobalFlag(cmd *cobra.Command, flag string) bool {
+	name := strings.TrimPrefix(cmd.CommandPath(), "leasenode ")
 	under := func(paths ...string) bool {
 		return slices.ContainsFunc(paths, func(path string) bool {
-			return strings.HasPrefix(cmd.CommandPath()+" ", "leasenode "+path+" ")
+			rest, ok := strings.CutPrefix(name, path)
+			return ok && (rest == "" || rest[0] == ' ')
 		})
 	}
 	switch {
