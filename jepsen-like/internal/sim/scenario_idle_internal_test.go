@@ -16,7 +16,7 @@ import (
 	"github.com/leasenode/leasenode/proxy"
 )
 
-// A log entry costs each node about 30 kB of disk writes, so an idle cluster must need few, however many holders it has.
+// A log entry costs each node a sync and a block of 4 KiB, so an idle cluster must need few, however many holders it has.
 func TestIdleHoldersShareLogEntries(t *testing.T) {
 	t.Parallel()
 	const holders, period = 40, 10 * time.Second

@@ -34,7 +34,7 @@ func slowPeers(s *scenario, node int, roundTrip time.Duration) {
 	s.setPeerLinks(node, faults.LinkState{Delay: roundTrip / 2})
 }
 
-// slowDisk delays each log write, which is two fsyncs.
+// slowDisk delays each log write.
 func slowDisk(s *scenario, node int, delay time.Duration) { s.setDisk(node, faults.DiskDelayed(delay)) }
 
 // stallDisk blocks a node's writes once, for that long.
