@@ -90,8 +90,8 @@ func WaitForSpace(ctx context.Context, cfg Config) error {
 	defer ticker.Stop()
 	warned := false
 	needed := uint64(minStartBytes)
-	if hasLog := sizeOf(filepath.Join(cfg.Dir, LogFile)) > 0; hasLog && sizeOf(filepath.Join(cfg.Dir, JournalFile)) == 0 {
-		needed += uint64(cfg.JournalBytes) // a new node has more; see [CheckSpace]
+	if sizeOf(filepath.Join(cfg.Dir, LogFile)) > 0 { // a new node has more; see [CheckSpace]
+		needed += uint64(max(0, int64(cfg.JournalBytes)-sizeOf(filepath.Join(cfg.Dir, JournalFile))))
 	}
 	for {
 		free, err := cfg.Free(cfg.Dir)

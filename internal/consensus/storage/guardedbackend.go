@@ -33,9 +33,9 @@ type guardedBackend struct {
 	failStop *failStop
 	watchdog *watchdog
 	closed   atomic.Bool
-	// broken is set once a call has panicked. The inner backend may then hold its locks
+	// broken is the error of a call that has panicked. The inner backend may then hold its locks
 	// permanently, and is not called again.
-	broken atomic.Bool
+	broken atomic.Pointer[error]
 }
 
 // Write also fails if the fail-stop has tripped while it ran: nothing is acknowledged
@@ -72,20 +72,22 @@ func (g *guardedBackend) call(op string, do func() error) error {
 	if g.closed.Load() {
 		return ErrClosed
 	}
-	if g.broken.Load() {
-		return g.failStop.failure()
+	if cause := g.broken.Load(); cause != nil {
+		return g.failStop.trip(op, *cause) // the call that has panicked may not have got that far
 	}
 
 	end := g.watchdog.begin(op)
 	panicked, err := protect(g.path, do)
 	end()
 	if panicked {
-		g.broken.Store(true)
+		cause := err
+		g.broken.Store(&cause)
 	}
 	if err == nil {
 		return nil
 	}
-	if g.closed.Load() { // a concurrent Close may have caused the error
+	// A concurrent Close may have caused the error of a read. It waits for a write.
+	if g.closed.Load() && (op == opRead || errors.Is(err, ErrClosed)) {
 		return ErrClosed
 	}
 	return g.failStop.trip(op, err)
@@ -110,7 +112,7 @@ func (g *guardedBackend) Close() error {
 	if alreadyClosed := g.closed.Swap(true); alreadyClosed {
 		return nil
 	}
-	if g.broken.Load() {
+	if g.broken.Load() != nil {
 		return errors.New("log is corrupt and was not closed")
 	}
 	end := g.watchdog.begin(opMove)

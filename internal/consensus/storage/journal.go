@@ -28,11 +28,12 @@ type journal struct {
 	// moveDue is signaled when the unmoved records fill a quarter of the file. The rest is for the writes meanwhile.
 	moveDue chan struct{}
 
-	// writing is held during Write and Close, and guards the next three fields. The order is writing, moving, mu.
+	// writing is held during Write and Close, and guards the next four fields. The order is writing, moving, mu.
 	writing sync.Mutex
 	highest uint64 // of all numbers in the file
 	next    int    // the block at which the next record begins
 	buffer  []byte
+	closed  bool
 
 	moving sync.Mutex // held while store is written
 
@@ -100,16 +101,24 @@ func (j *journal) Write(c LogChange) error {
 func (j *journal) writeRecord(c LogChange) error {
 	at := recordPlace{number: j.highest + 1, previous: j.state().newest, block: j.next, ringBlocks: j.blocks}
 	j.buffer = encodeRecord(j.buffer, c, at)
-	fits := min(len(j.buffer), (j.blocks-j.next)*blockBytes)
-	_, err := j.file.WriteAt(j.buffer[:fits], int64(j.next)*blockBytes)
-	if err == nil && fits < len(j.buffer) {
-		_, err = j.file.WriteAt(j.buffer[fits:], 0)
-	}
+	err := j.writeBlocks(j.buffer, j.next)
 	if err == nil {
 		err = j.file.Sync()
 	}
 	if err != nil {
 		return fmt.Errorf("write %d entries to the journal: %w", len(c.Put), err)
+	}
+	return nil
+}
+
+// writeBlocks writes b from the block start on, around the end of the file if necessary.
+func (j *journal) writeBlocks(b []byte, start int) error {
+	for ; len(b) > 0; start = 0 {
+		fits := min(len(b), (j.blocks-start)*blockBytes)
+		if _, err := j.file.WriteAt(b[:fits], int64(start)*blockBytes); err != nil {
+			return err
+		}
+		b = b[fits:]
 	}
 	return nil
 }
@@ -205,8 +214,15 @@ func (j *journal) Close() (err error) {
 	defer j.writing.Unlock()
 	j.moving.Lock()
 	defer j.moving.Unlock()
+	if j.closed {
+		return nil
+	}
+	j.closed = true
 	if u := j.state(); j.failed() == nil {
 		err = j.attempt(func() error { return j.store.Write(LogChange{Metadata: u.metadata, Put: u.entries}) })
+	}
+	if err != nil {
+		err = fmt.Errorf("the log is intact, but its end remains in %s: %w", JournalFile, err)
 	}
 	j.fail(ErrClosed)
 	return errors.Join(err, j.file.Close(), j.store.Close())

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"errors"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -32,7 +33,8 @@ func TestGoldenJournal(t *testing.T) {
 	golden.Equal(t, "raft.journal", r)
 	tail, err := readRing(JournalFile, r, from)
 	require.NoError(t, err)
-	require.Equal(t, journalTail{change: last, newest: 108, highest: 108, blocks: 3, end: 1}, tail)
+	wrapped := slices.Concat(r[7*blockBytes:], r[:blockBytes])
+	require.Equal(t, journalTail{change: last, last: wrapped, newest: 108, highest: 108, blocks: 3, end: 1}, tail)
 
 	stored := from.before([]byte("\x01metadata"))
 	golden.Equal(t, "checkpoint", stored)
@@ -109,6 +111,21 @@ func TestJournalMustContinueItsCheckpoint(t *testing.T) {
 }
 
 // The input is changes to an intact journal. Their checksums are corrected, so that the fuzzer reaches the other checks.
+// If the disk loses the newest transaction of raft.db, the one before it must not say that the log is complete.
+func TestLostCheckpointHidesNoRecord(t *testing.T) {
+	d := &modelDisk{db: content{entries: map[uint64]string{}, metadata: "clean"}}
+	var before content
+	d.step = func(name string) {
+		if name == "transaction begins" {
+			before = d.db
+		}
+	}
+	require.NoError(t, newJournal(d, d, 8).begin(nil, []byte("clean")))
+	found, _, err := cutCheckpoint([]byte(before.metadata))
+	require.NoError(t, err)
+	require.NotNil(t, found)
+}
+
 func FuzzJournal(f *testing.F) {
 	intact, from, _ := goldenRing(f)
 	f.Add([]byte{}, from.moved)

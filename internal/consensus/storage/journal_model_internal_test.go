@@ -48,8 +48,9 @@ func (c content) span() (r Range) {
 // modelDisk has both files. It is their [journalFile] and [entryStore].
 type modelDisk struct {
 	db      content
-	durable ring // the journal as of its last sync
-	cached  ring // the journal as a process sees it
+	durable ring  // the journal as of its last sync
+	cached  ring  // the journal as a process sees it
+	dirty   []int // the sectors that the next sync writes
 	// step is called at each point where a crash can make a difference.
 	step func(name string)
 	// duringMove, if set, is called once in the next transaction of raft.db.
@@ -60,14 +61,31 @@ func (d *modelDisk) WriteAt(b []byte, offset int64) (int, error) {
 	end := int(offset) + len(b)
 	d.cached = append(d.cached, make([]byte, max(0, end-len(d.cached)))...)
 	copy(d.cached[offset:], b)
+	for at := int(offset); at < end; at += sectorBytes {
+		d.dirty = append(d.dirty, at/sectorBytes)
+	}
 	d.step("journal written")
 	return len(b), nil
 }
 
 func (d *modelDisk) Sync() error {
-	d.durable = bytes.Clone(d.cached)
+	d.step(syncBegins)
+	d.durable, d.dirty = d.writtenBack(func(int) bool { return true }), nil
 	d.step("journal synced")
 	return nil
+}
+
+const syncBegins = "sync begins"
+
+// writtenBack returns the journal on the disk after some of the dirty sectors have reached it.
+func (d *modelDisk) writtenBack(keeps func(position int) bool) ring {
+	r := append(ring(bytes.Clone(d.durable)), make([]byte, len(d.cached)-len(d.durable))...)
+	for _, position := range d.dirty {
+		if keeps(position) {
+			copy(r.sector(position), d.cached.sector(position))
+		}
+	}
+	return r
 }
 
 func (d *modelDisk) Write(c LogChange) error {
@@ -92,18 +110,20 @@ func (d *modelDisk) Close() error { return nil }
 
 // crashes returns what the disk can be after a crash: that of the process, and power losses that keep none, one, all
 // but one, and random subsets of the unsynced sectors.
-func (d *modelDisk) crashes(r *rand.Rand) []*modelDisk {
-	var unsynced []int
-	for position := range d.cached.sectors() {
-		if position >= d.durable.sectors() || !bytes.Equal(d.cached.sector(position), d.durable.sector(position)) {
-			unsynced = append(unsynced, position)
-		}
-	}
-	all := []*modelDisk{{db: d.db, durable: bytes.Clone(d.durable), cached: bytes.Clone(d.cached)}}
-	if len(unsynced) == 0 {
+//
+// If a record's sync fails, the node exits, and Linux keeps the pages in its cache as if they were written.
+func (d *modelDisk) crashes(r *rand.Rand, step string) []*modelDisk {
+	all := []*modelDisk{{db: d.db, durable: d.durable, cached: bytes.Clone(d.cached), dirty: slices.Clone(d.dirty)}}
+	if len(d.dirty) == 0 {
 		return all
 	}
-	chosen := unsynced[r.IntN(len(unsynced))]
+	if step == syncBegins {
+		if d.db.metadata[0] != checkpointFormat {
+			return nil
+		}
+		return []*modelDisk{{db: d.db, durable: d.durable, cached: bytes.Clone(d.cached)}}
+	}
+	chosen := d.dirty[r.IntN(len(d.dirty))]
 	for _, keeps := range []func(position int) bool{
 		func(int) bool { return false },
 		func(position int) bool { return position == chosen },
@@ -111,12 +131,7 @@ func (d *modelDisk) crashes(r *rand.Rand) []*modelDisk {
 		func(position int) bool { return position < chosen },
 		func(int) bool { return r.IntN(2) == 0 },
 	} {
-		left := append(ring(bytes.Clone(d.durable)), make([]byte, len(d.cached)-len(d.durable))...)
-		for _, position := range unsynced {
-			if keeps(position) {
-				copy(left.sector(position), d.cached.sector(position))
-			}
-		}
+		left := d.writtenBack(keeps)
 		all = append(all, &modelDisk{db: d.db, durable: left, cached: bytes.Clone(left)})
 	}
 	return all
@@ -142,10 +157,10 @@ const maxModelDepth = 3
 
 func (m *modelRun) step(name string) {
 	// The trunk crashes everywhere. The branches crash less often, or their number would explode.
-	if m.depth == maxModelDepth || (m.depth > 0 && m.random.IntN(20) > 0) {
+	if m.depth == maxModelDepth || (m.depth > 0 && m.random.IntN(25) > 0) {
 		return
 	}
-	for i, disk := range m.disk.crashes(m.random) {
+	for i, disk := range m.disk.crashes(m.random, name) {
 		branch := *m
 		branch.depth, branch.disk = m.depth+1, disk
 		branch.history = fmt.Sprintf("%s, crash %d after %q", m.history, i, name)

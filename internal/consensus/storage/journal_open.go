@@ -22,11 +22,16 @@ func newJournal(store entryStore, file journalFile, blocks int) *journal {
 	return &journal{store: store, file: file, blocks: blocks, moveDue: make(chan struct{}, 1)}
 }
 
-// resume continues after a crash. It writes nothing, so that it works on a full disk. metadata is the newest record.
+// resume continues after a crash. It moves nothing, so that it works on a full disk. metadata is the newest record.
 func (j *journal) resume(tail journalTail, metadata []byte) error {
 	j.highest, j.next = tail.highest, tail.end
 	j.unmoved = unmoved{entries: tail.change.Put, metadata: metadata, newest: tail.newest, blocks: tail.blocks}
-	// The last record may be only in the page cache. The node is about to rely on it, or on its number being taken.
+	// The last record may be only in the page cache, and the node is about to rely on it. If its sync has failed, Linux
+	// takes those pages for clean, so another sync alone would not write them.
+	start := (tail.end + j.blocks - len(tail.last)/blockBytes) % j.blocks
+	if err := j.writeBlocks(tail.last, start); err != nil {
+		return err
+	}
 	return j.file.Sync()
 }
 
@@ -41,6 +46,10 @@ func (j *journal) begin(content ring, metadata []byte) error {
 		}
 	}
 	if err := j.resume(journalTail{newest: highest, highest: highest}, metadata); err != nil {
+		return err
+	}
+	// If the disk lost a single checkpoint, raft.db would look complete, and hide all the records that follow.
+	if err := j.writeThrough(LogChange{Metadata: metadata}); err != nil {
 		return err
 	}
 	return j.writeThrough(LogChange{Metadata: metadata})

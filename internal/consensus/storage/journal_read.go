@@ -14,6 +14,8 @@ type journalTail struct {
 	newest uint64
 	// blocks is their size, and end the block after them.
 	blocks, end int
+	// last has the blocks of the last of them.
+	last []byte
 	// highest is the highest number in the file. It exceeds newest if a crash has torn a write.
 	highest uint64
 }
@@ -45,17 +47,18 @@ func readRing(path string, r ring, from checkpoint) (journalTail, error) {
 		if h.previous >= number || h.previous < from.moved {
 			return corrupt(number, "the record does not continue "+LogFile)
 		}
-		payload, end, whole := r.record(position)
+		record, end := r.record(position)
+		whole := record != nil
 		if !whole && number != highest {
 			return corrupt(number, "an acknowledged write is incomplete")
 		}
 		if whole {
-			c, err := decodeRecord(payload)
+			c, err := decodeRecord(record.payloads())
 			if err != nil {
 				return corrupt(number, err.Error())
 			}
 			if changes == nil {
-				tail.newest, tail.end, tail.change.Metadata = number, end, c.Metadata
+				tail.newest, tail.last, tail.end, tail.change.Metadata = number, record, end, c.Metadata
 			}
 			changes = append(changes, c)
 			tail.blocks += h.parts / blockSectors
@@ -88,19 +91,26 @@ func (r ring) index(path string, blocks int) (found map[uint64]int, highest uint
 	return found, highest, nil
 }
 
-// record returns the payloads of the record that has a sector at position, and the block after it, if it is whole.
-func (r ring) record(position int) (payload []byte, end int, whole bool) {
+// record returns a copy of the record that has a sector at position, and the block after it, or nil unless it is whole.
+func (r ring) record(position int) (record ring, end int) {
 	h := r.header(position)
 	start := position + r.sectors() - h.part
 	isPossible := h.part < h.parts && h.parts <= r.sectors() && h.parts%blockSectors == 0 && start%blockSectors == 0
 	if !isPossible {
-		return nil, 0, false
+		return nil, 0
 	}
 	for h.part = 0; h.part < h.parts; h.part++ {
 		if r.header(start+h.part) != h {
-			return nil, 0, false
+			return nil, 0
 		}
-		payload = append(payload, r.sector(start + h.part)[sectorPayloadAt:]...)
+		record = append(record, r.sector(start+h.part)...)
 	}
-	return payload, (start + h.parts) % r.sectors() / blockSectors, true
+	return record, (start + h.parts) % r.sectors() / blockSectors
+}
+
+func (r ring) payloads() (b []byte) {
+	for position := range r.sectors() {
+		b = append(b, r.sector(position)[sectorPayloadAt:]...)
+	}
+	return b
 }

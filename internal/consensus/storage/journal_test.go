@@ -1,10 +1,12 @@
 package storage_test
 
 import (
+	"context"
 	"errors"
 	"os"
 	"path/filepath"
 	"sync"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -162,4 +164,53 @@ func TestFaultOfAMoveStopsTheNode(t *testing.T) {
 			require.ErrorContains(t, <-stopped, "move")
 		})
 	}
+}
+
+func TestMoveThatFailsDuringCloseIsReported(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		cfg := config(t, memdir.New(t))
+		cfg.OnFailure = func(error) {}
+		cfg.Wrap = func(m storage.Backend) storage.Backend {
+			return faultyMove{m, func() error {
+				time.Sleep(time.Second)
+				return errors.New("input/output error")
+			}}
+		}
+		s := open(t, cfg)
+		for term := range uint64(testJournalBytes / 4 / 4096) {
+			require.NoError(t, setTerm(s, term))
+		}
+		synctest.Wait()
+		require.Error(t, errors.Join(s.Close(), s.Err()))
+	})
+}
+
+// A move needs space, and a vote does not.
+func TestFullDiskPostponesMoves(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		cfg := config(t, memdir.New(t))
+		cfg.Free = func(string) (uint64, error) { return 0, nil }
+		cfg.Wrap = func(m storage.Backend) storage.Backend {
+			return faultyMove{m, func() error { return syscall.ENOSPC }}
+		}
+		s := open(t, cfg)
+		for term := range uint64(testJournalBytes / 2 / 4096) {
+			synctest.Wait()
+			require.NoError(t, setTerm(s, term))
+		}
+	})
+}
+
+func TestFirstStartWithAJournalWaitsForItsSpace(t *testing.T) {
+	cfg := config(t, memdir.New(t))
+	closeStores(t, open(t, cfg))
+	cfg.Free = func(string) (uint64, error) { return 1 << 20, nil }
+	canceled, cancel := context.WithCancel(t.Context())
+	cancel()
+	require.NoError(t, storage.WaitForSpace(canceled, cfg))
+	path := filepath.Join(cfg.Dir, storage.JournalFile)
+	require.NoError(t, os.Truncate(path, 4096))
+	require.ErrorIs(t, storage.WaitForSpace(canceled, cfg), context.Canceled)
+	require.NoError(t, os.Remove(path))
+	require.ErrorIs(t, storage.WaitForSpace(canceled, cfg), context.Canceled)
 }

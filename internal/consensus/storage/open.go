@@ -146,7 +146,9 @@ func (s *Stores) moveLoop() {
 		case <-s.stop:
 			return
 		case <-s.moveDue:
-			_ = s.guard.Move()
+			if !s.Full() { // a move needs space, and the journal has room for the votes meanwhile
+				_ = s.guard.Move()
+			}
 		}
 	}
 }

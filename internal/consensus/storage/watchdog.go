@@ -71,7 +71,7 @@ func (w *watchdog) begin(op string) (end func()) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		delete(w.calls, c)
-		if c.age >= stallThreshold {
+		if c.age >= stallThreshold && op != opMove { // a write that has waited for a move reports that itself
 			select {
 			case w.stalls <- stall{op, took}:
 			default: // the logger is blocked

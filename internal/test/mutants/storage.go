@@ -20,6 +20,7 @@ func journals() []Mutant {
 			{"journal-stop-drops-entries", "journal.go", "LogChange{Metadata: u.metadata, Put: u.entries}", "LogChange{Metadata: u.metadata}"},
 			{"journal-reuses-torn-number", "journal_open.go", "j.highest, j.next = tail.highest,", "j.highest, j.next = tail.newest,"},
 			{"journal-resumes-at-start", "journal_open.go", "tail.highest, tail.end", "tail.highest, 0"},
+			{"journal-trusts-failed-sync", "journal_open.go", "j.writeBlocks(tail.last, start)", "j.writeBlocks(nil, start)"},
 			{"journal-resumes-unsynced", "journal_open.go", "return j.file.Sync()", "return nil"},
 		}),
 		guardsOf(pkg, "TestStoresSyncBeforeTheyReturn", "an entry or a vote is on the disk before its write returns", []guard{
