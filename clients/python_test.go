@@ -59,8 +59,9 @@ func TestPython(t *testing.T) {
 	longParallel(t)
 	cmd := python(t, nil, "-m", "unittest", "discover", "-v", "-s", "python/tests")
 	cmd.Env = append(cmd.Env, "LEASENODE_PROGRAM="+programs.Leasenode(t))
-	for _, name := range []string{"NODE", "EMPTY_NODE"} {
-		cluster := scenarioCluster(t, 1)
+	uninitialized := stoppedCluster(t, 1)
+	uninitialized.Start(0)
+	for name, cluster := range map[string]*clustertest.Cluster{"NODE": scenarioCluster(t, 1), "EMPTY_NODE": uninitialized} {
 		cmd.Env = append(cmd.Env, name+"_URL="+webURL(cluster), name+"_API="+cluster.Nodes[0].APIAddr)
 	}
 	runSuite(t, cmd, unittestComplete)

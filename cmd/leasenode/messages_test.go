@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -45,6 +46,7 @@ func TestMessageForUnreachableCluster(t *testing.T) {
 				stdout: &stdout,
 				stderr: &stderr,
 				dial:   dialCluster,
+				zone:   time.UTC,
 			})
 			got = outcome{code, stdout.String(), stderr.String()}
 			return got.code != exitUnavailable || strings.Contains(got.stderr, "connection refused")

@@ -22,7 +22,7 @@ async function next(watch, flag) {
 }
 
 // The subtests share two clusters and run in order: the second rolls `old` back, and the third
-// restores it into `other`.
+// restores it on the nodes of `other`.
 test('real clusters', async (t) => {
   const end = new AbortController();
   t.after(() => end.abort());
@@ -121,15 +121,22 @@ test('real clusters', async (t) => {
     const running = holder.run('k', (_, lease) => lease.epoch);
     const backup = `${old.dataDir(old.nodes[0])}.backup`;
     await old.command('backup', 'save', backup);
-    await other.command('backup', 'restore', backup, '--no-holders-left');
+    for (const node of other.nodes) {
+      await other.kill(node);
+      rmSync(other.dataDir(node), { recursive: true });
+    }
+    other.nodes.forEach((node) => other.run(node));
+    await other.command('init', '--restore', backup, '--no-holders-left');
+    const successor = other.client({ timeoutMs: testTimeoutMs });
+    await successor.get('k');
     // After a restore, epochs start at the Unix time in microseconds.
     assert.ok((await running) > 10n ** 15n);
 
     // Once `old` is gone, the watch starts over at the successor, where its position is invalid.
     await Promise.all(old.nodes.map((node) => old.kill(node)));
     await next(watch, 'reset');
-    assert.equal(client.clusterId, otherId);
-    assert.equal(watcher.clusterId, otherId);
+    assert.equal(client.clusterId, successor.clusterId);
+    assert.equal(watcher.clusterId, successor.clusterId);
     await assert.rejects(watcher.watch({ key: 'a', after: position }).next(), {
       reason: 'INVALID',
       field: 'after',
