@@ -9,6 +9,7 @@ from types import SimpleNamespace
 from unittest import mock
 
 from leasenode import LeaseError
+from leasenode._batches import release
 from leasenode._call import Call
 from leasenode._claim import Claim, Options
 from leasenode._connections import Connections
@@ -349,6 +350,26 @@ class BudgetTest(VirtualTime):
 
     def test_burst_of_reads_opens_few_connections(self):
         self.check_burst(lambda _: Call(self.transport, Request("lease"), 10).run())
+
+    def test_steady_overload_keeps_most_calls_succeeding(self):
+        async def main():
+            self.latency = 0.5  # 128 calls a second fit
+            calls = []
+            for _ in range(15 * 160):
+                calls.append(asyncio.create_task(Call(self.transport, Request("lease"), 3).run()))
+                await asyncio.sleep(1 / 160)
+            results = await asyncio.gather(*calls, return_exceptions=True)
+            failed = sum(isinstance(result, LeaseError) for result in results[-640:-320])
+            self.assertLess(failed, 100)
+
+        self.run_loop(main())
+
+    def test_release_reports_the_unknown_outcome_of_any_batch(self):
+        errors = [LeaseError("FORBIDDEN", "first"), LeaseError("OUTCOME_UNKNOWN", "second")]
+        self.enterContext(mock.patch("leasenode._batches.batches", lambda _: [[], []]))
+        self.enterContext(mock.patch("leasenode._batches.release_batch", side_effect=errors))
+        with self.assertRaisesRegex(LeaseError, "^OUTCOME_UNKNOWN"):
+            self.run_loop(release(self.transport, [], 1, None))
 
     def test_burst_of_releases_opens_few_connections(self):
         async def main():

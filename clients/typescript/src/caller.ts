@@ -43,12 +43,15 @@ export class Caller {
     const semaphore = request.mutates ? this.#openCalls.get(request.path) : this.#openReads;
     try {
       if (semaphore) {
-        const admitted = await semaphore.enter(limit.signal);
+        // In an overload, each call is admitted at its last moment, so leave it time to succeed.
+        const queueing = new Limit(timeoutMs * 0.75, limit.signal);
+        const admitted = await semaphore.enter(queueing.signal);
+        queueing.end();
         if (!admitted) {
           const problem = `request not sent: ${maxOpenCalls} others are still pending`;
           const error = new UnavailableError(
             `${request.operation}: ${problem}`,
-            limit.signal.reason,
+            queueing.signal.reason,
           );
           throw keepUnknown(request, error);
         }

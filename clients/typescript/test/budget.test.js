@@ -218,6 +218,21 @@ test('burst of waits or reads opens few connections', async (t) => {
   assert.ok(reads <= 64, `${reads} connections`);
 });
 
+test('steady overload keeps most calls succeeding', async (t) => {
+  const { nodes, client, run } = await start(t, 0);
+  nodes.latencyMs = 500; // about 125 calls a second fit
+  const calls = [];
+  for (let i = 0; i < 150; i++) {
+    for (let j = 0; j < 16; j++) {
+      calls.push(client.get('k', { timeoutMs: 3000 }).catch(() => 'failed'));
+    }
+    await run(sleep(100));
+  }
+  const results = await run(Promise.all(calls));
+  const failed = results.slice(-640, -320).filter((result) => result === 'failed').length;
+  assert.ok(failed < 120, `${failed} of 320 failed`);
+});
+
 for (const kind of ['busy', 'rejected']) {
   test(`waits for ${kind} keys do not block other waits`, async (t) => {
     const { holder, run } = await start(t, 0);

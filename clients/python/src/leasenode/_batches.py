@@ -65,7 +65,7 @@ def release_item(grant: Grant) -> JSON:
 async def release(
     transport: Transport, grants: list[Grant], timeout: float, cause: LeaseError | None
 ) -> None:
-    """Releases fenced leases. Retries overload rejections, and raises the first other failure.
+    """Releases fenced leases. Retries overload rejections, and raises any other failure.
 
     See Request for cause.
     """
@@ -84,7 +84,8 @@ async def release(
         if not errors:
             return
 
-        error = errors[0]
+        # One error stands for all batches, so it must not hide an unknown outcome.
+        error = min(errors, key=is_definite)
         if not isinstance(error, LeaseError) or not error.retry_after:
             raise error
         delay = requested_delay(error)
@@ -92,6 +93,10 @@ async def release(
             raise error
         cause = error
         await asyncio.sleep(delay)
+
+
+def is_definite(error: BaseException) -> bool:
+    return isinstance(error, LeaseError) and error.reason != "OUTCOME_UNKNOWN"
 
 
 async def release_batch(

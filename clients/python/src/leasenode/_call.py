@@ -133,8 +133,11 @@ class Call:
             slot.leave()
 
     async def _await_slot(self, slot: Slot) -> None:
-        """Returns when the call is admitted, or raises if that leaves no time for an attempt."""
-        latest = self._end - MIN_ATTEMPT
+        """Returns when the call is admitted, or raises if that leaves too little time to succeed.
+
+        In an overload, every call is admitted at its last moment, so they would all time out.
+        """
+        latest = self._end - max(MIN_ATTEMPT, (self._end - self._began) / 4)
         while not slot.admitted.done() and now() < latest:
             await completed((), latest, slot.admitted)
         if now() >= latest:
