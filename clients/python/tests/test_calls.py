@@ -1,6 +1,7 @@
 import asyncio
 import math
 import os
+import pathlib
 import subprocess
 import tempfile
 import unittest
@@ -138,6 +139,17 @@ class CallTest(Case):
         with self.fails("UNAVAILABLE"):
             self.connect("https://127.0.0.1:1", token=self.gate.wait, timeout=0.1).get(self.key)
 
+    def test_bad_token_file_is_an_error_that_names_it(self):
+        file = self.enterContext(tempfile.NamedTemporaryFile())
+        settings = {"LEASENODE_ENDPOINTS": "127.0.0.1:1", "LEASENODE_TOKEN_FILE": file.name}
+        self.enterContext(mock.patch.dict(os.environ, settings))
+        for content in b"a\nb", b"\xef\xbb\xbfa", b"a" * (16 * 1024 + 1):
+            pathlib.Path(file.name).write_bytes(content)
+            with self.assertRaisesRegex(leasenode.LeaseError, f"^INVALID: .*{file.name}"):
+                leasenode.Client()
+        pathlib.Path(file.name).write_bytes(b"a\r\n")
+        self.assertEqual(self.enterContext(leasenode.Client())._token(), "a")
+
     def check_abandoned(self, spoil):
         """Checks that a holder that has given up a grant does not use a second copy of it.
 
@@ -226,16 +238,8 @@ class WatchTest(Case):
     # The node's backup is restored into an empty node, and the proxy switches to that node. The
     # watch must start over with a new listing ("reset"), and the client must adopt the new cluster.
     def test_lists_again_after_a_restore(self):
-        def backup(action, node, *flags):
-            command = [
-                os.environ["LEASENODE_PROGRAM"],
-                "backup",
-                action,
-                path,
-                "--endpoints",
-                os.environ[node],
-                *flags,
-            ]
+        def run(node, *args):
+            command = [os.environ["LEASENODE_PROGRAM"], *args, "--endpoints", os.environ[node]]
             subprocess.run(command, check=True)
 
         def forward_once(exchange):
@@ -247,8 +251,8 @@ class WatchTest(Case):
         messages = iter(self.client.watch(key=self.key))
         self.assertTrue(next(messages).reset)
         old = self.client.cluster_id
-        backup("save", "NODE_API")
-        backup("restore", "EMPTY_NODE_API", "--no-holders-left")
+        run("NODE_API", "backup", "save", path)
+        run("EMPTY_NODE_API", "init", "--restore", path, "--no-holders-left")
         self.proxy.target = os.environ["EMPTY_NODE_URL"]
         self.proxy.intercept = one_message
         self.assertTrue(next(messages).reset)

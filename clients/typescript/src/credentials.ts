@@ -15,6 +15,8 @@ export interface TLSOptions {
 /** How long a request waits for a file to be read, before it uses the previous content. */
 const maxReadMs = 250;
 
+const maxTokenLength = 16 * 1024;
+
 type Warn = (error: InvalidError) => void;
 
 /** The files of one option. A path is undefined if that file is not configured. */
@@ -35,8 +37,17 @@ export function fileToken(path: string, warn: Warn): () => Promise<string> {
     if (text.trim() === '') {
       throw new Error('the file is empty');
     }
-    return text.trim();
+    return parseToken(text);
   });
+}
+
+/** Returns a token without the white space around it. Throws if a node could not receive it. */
+export function parseToken(text: string): string {
+  const token = text.trim();
+  if (text.length > maxTokenLength || !/^[ -~]*$/.test(token)) {
+    throw new Error('a token must be one line of ASCII text, of at most 16 KiB');
+  }
+  return token;
 }
 
 /** Returns a function that provides a secure context with the current certificates. */

@@ -9,6 +9,7 @@ import { Budget } from './budget.js';
 import type { Clock } from './clock.js';
 import type { Connections } from './connections.js';
 import { Fields, failure, members } from './convert.js';
+import { parseToken } from './credentials.js';
 import { Endpoints } from './endpoints.js';
 import { LeaseError, UnavailableError, WrongClusterError } from './errors.js';
 import { ClusterGuard, type GuardOptions } from './guard.js';
@@ -342,7 +343,7 @@ export class Transport {
   ): Promise<Record<string, string>> {
     try {
       const text = await unlessAborted(Promise.resolve(this.#getToken()), signal);
-      const token = text.trim();
+      const token = parseToken(text);
       return token === '' ? headers : { ...headers, authorization: `Bearer ${token}` };
     } catch (error) {
       throw new UnavailableError(

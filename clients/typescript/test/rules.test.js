@@ -350,6 +350,10 @@ test('client without endpoints reads the environment, and keeps the last valid t
     LEASENODE_TIMEOUT: '1m30s',
   };
   await invalid(() => new Client(), 'tokenFile');
+  for (const content of ['a\nb', 'a'.repeat(16 * 1024 + 1)]) {
+    writeFileSync(file, content);
+    await invalid(() => new Client(), 'tokenFile');
+  }
   writeFileSync(file, 'old\n');
   const fetch = async (url, { headers }) =>
     Response.json(

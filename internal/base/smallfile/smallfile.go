@@ -63,16 +63,16 @@ func ReadToken(path string) (string, error) {
 	return token, nil
 }
 
-// ParseToken returns a bearer token without the white space around it. It rejects one that an HTTP header cannot carry.
+// ParseToken returns a bearer token without the white space around it. It rejects one that gRPC cannot carry.
 // The error does not quote it.
 func ParseToken(text []byte) (string, error) {
 	if len(text) > MaxTokenBytes {
 		return "", tooLarge("token", MaxTokenBytes)
 	}
 	token := bytes.TrimSpace(text)
-	isControl := func(r rune) bool { return (r < ' ' && r != '\t') || r == 0x7f }
-	if bytes.ContainsFunc(token, isControl) {
-		return "", fmt.Errorf("the token has a line break or a control character: %w one line of text", ErrRejected)
+	if bytes.ContainsFunc(token, func(r rune) bool { return r < ' ' || r > '~' }) {
+		const problem = "the token has a line break, a byte order mark or another invalid character"
+		return "", fmt.Errorf("%s: %w one line of ASCII text", problem, ErrRejected)
 	}
 	return string(token), nil
 }

@@ -24,7 +24,7 @@ func TestReadToken(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, want, token)
 	}
-	for _, content := range []string{"a\nb", "a\rb", "a\x00", "a\x7f", longest + "x"} {
+	for _, content := range []string{"a\nb", "a\rb", "a\x00", "a\x7f", "\ufeffa", "a\tb", longest + "x"} {
 		require.NoError(t, os.WriteFile(path, []byte(content), 0o600))
 		_, err := smallfile.ReadToken(path)
 		require.ErrorIs(t, err, smallfile.ErrRejected)

@@ -5,7 +5,6 @@ connections, and its own Runtime, a background thread whose event loop sends the
 """
 
 import os
-import pathlib
 import re
 import weakref
 from collections.abc import Callable, Sequence
@@ -13,7 +12,7 @@ from ssl import SSLContext
 from typing import Self
 
 from ._call import Call
-from ._credentials import TLS, Path, Token
+from ._credentials import TLS, Path, Token, token_file
 from ._errors import MAX_KEY_BYTES, is_utf8, require, require_text
 from ._fork import PerProcess
 from ._identity import Identity
@@ -99,9 +98,7 @@ class Client:
                 cert_file = cert_file or setting("TLS_CERT")
                 key_file = key_file or setting("TLS_KEY")
             if not token and setting("TOKEN_FILE"):
-                # The method is not called here. It becomes the token function, so that attempts
-                # read the file again and see a rotated token.
-                token = pathlib.Path(setting("TOKEN_FILE")).absolute().read_text
+                token = token_file(setting("TOKEN_FILE"))
 
         valid_id = re.fullmatch(r"[\w-]{0,64}", cluster_id, re.ASCII)
         require(valid_id, "cluster_id", 'the ID in "leasenode status"')

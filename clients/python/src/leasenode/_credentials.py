@@ -1,6 +1,7 @@
 """TLS files and tokens, which can change while a client runs."""
 
 import asyncio
+import contextlib
 import math
 import os
 import ssl
@@ -11,6 +12,7 @@ from ._errors import LeaseError, require
 
 Path = str | os.PathLike[str]
 
+MAX_TOKEN_BYTES = 16 * 1024
 TOKEN_WAIT = 1.0  # seconds to wait for the token function, before considering another call
 
 
@@ -75,6 +77,27 @@ def adapt_unpatched(context: ssl.SSLContext) -> ssl.SSLContext:
     return wrapper
 
 
+def parse_token(text: str, field: str) -> str:
+    """Returns a token without the white space around it, or raises INVALID."""
+    token = text.strip()
+    valid = len(text) <= MAX_TOKEN_BYTES and token.isascii() and token.isprintable()
+    require(valid, field, "one line of ASCII text, of at most 16 KiB, without a byte order mark")
+    return token
+
+
+def token_file(path: str) -> Callable[[], str]:
+    """Returns a function that reads a token file, so that each attempt sees the current token."""
+    path = os.path.abspath(path)
+
+    def read() -> str:
+        with open(path, encoding="latin-1", newline="") as file:
+            return parse_token(file.read(MAX_TOKEN_BYTES + 1), f"the token in {path}")
+
+    with contextlib.suppress(OSError):  # the file may appear later
+        read()
+    return read
+
+
 class Token:
     """Provides the bearer token, from a string or from the application's function.
 
@@ -93,7 +116,7 @@ class Token:
                 token = self._source
             else:
                 token = await self._call(self._source)
-            token = token.strip()
+            token = parse_token(token, "token")
         except Exception as error:
             raise LeaseError("UNAVAILABLE", f"cannot get a token: {error}") from error
         return {"Authorization": f"Bearer {token}"} if token else {}
