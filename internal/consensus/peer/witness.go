@@ -81,20 +81,32 @@ func (p *Port) clearWitness(id string, h Handshake) {
 	if !slices.Contains(identity.Witnesses(), id) {
 		return
 	}
-	accepted := h.LastStarts[identity.ServerID()].ProcessNonce == identity.handshake().ProcessNonce
-	p.mayVoteMu.Lock() // excludes a new report, whose record must stay
-	defer p.mayVoteMu.Unlock()
-	if !accepted || identity.Usable() != nil {
+	if h.LastStarts[identity.ServerID()].ProcessNonce != identity.handshake().ProcessNonce {
 		return
 	}
-
-	if err := os.Remove(identity.WitnessFile(id)); err != nil && !errors.Is(err, os.ErrNotExist) {
+	cleared, err := p.removeWitness(id)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		p.cfg.Logger.Warn("cannot delete the report of a rollback, so the next start waits for its member too", "error", err)
 	}
+	if cleared {
+		p.cfg.Logger.Info("a member that reported a rollback has accepted the data directory", "node", id)
+	}
+}
+
+// removeWitness stops waiting for member id, unless the node is stopping. err is that of deleting the record.
+func (p *Port) removeWitness(id string) (cleared bool, err error) {
+	identity := p.cfg.Identity
+	p.mayVoteMu.Lock() // excludes a new report, whose record must stay
+	defer p.mayVoteMu.Unlock()
+	if identity.Usable() != nil {
+		return false, nil
+	}
+
+	err = os.Remove(identity.WitnessFile(id))
 	identity.mu.Lock()
+	defer identity.mu.Unlock()
 	identity.witnesses = slices.DeleteFunc(identity.witnesses, func(w string) bool { return w == id })
-	identity.mu.Unlock()
-	p.cfg.Logger.Info("a member that reported a rollback has accepted the data directory", "node", id)
+	return true, err
 }
 
 // awaitWitnesses returns nil when no witness is left, and an error if ctx ends or the node is halted first.

@@ -14,7 +14,7 @@ func witnesses() []Mutant {
 	return []Mutant{
 		mutant("restart-forgets-rollback", "learn.go", "recordErr := identity.recordWitness(id)", "var recordErr error",
 			"TestWitnessIsAwaitedAfterARestart"),
-		mutant("any-contact-clears-rollback", "witness.go", "if !accepted || identity.Usable() != nil {",
-			"if !accepted && identity.Usable() != nil {", "TestWitnessesEachWithdrawTheirReport"),
+		mutant("any-contact-clears-rollback", "witness.go", ".ProcessNonce != identity.handshake().ProcessNonce {",
+			".ProcessNonce != identity.handshake().ProcessNonce && identity.Usable() != nil {", "TestWitnessesEachWithdrawTheirReport"),
 	}
 }
