@@ -93,8 +93,9 @@ def token_file(path: str) -> Callable[[], str]:
         with open(path, encoding="latin-1", newline="") as file:
             return parse_token(file.read(MAX_TOKEN_BYTES + 1), f"the token in {path}")
 
-    with contextlib.suppress(OSError):  # the file may appear later
-        read()
+    if os.path.isfile(path):  # a missing file may appear later, and a pipe can be read only once
+        with contextlib.suppress(OSError):
+            read()
     return read
 
 
