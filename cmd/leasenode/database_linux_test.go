@@ -215,9 +215,14 @@ func TestProxyStoresNothingOfAStartThatFails(t *testing.T) {
 	require.Regexp(t, "^404 ", p.get(p.url+"/t/refused/notes"))
 	p.startStatus.Store(http.StatusInternalServerError)
 	require.Regexp(t, "^503 ", p.note("a"))
-	require.NoDirExists(t, filepath.Join(s.store, "tenants"))
+	tenants := func() []string { // beside them, a replica that has failed a start checks the store
+		dirs, _ := filepath.Glob(filepath.Join(s.store, "tenants", "t-*"))
+		return dirs
+	}
+	require.Empty(t, tenants())
 	p.startStatus.Store(http.StatusOK)
 	require.Equal(t, "200 (start)", p.awaitNotes())
+	require.Len(t, tenants(), 1)
 }
 
 func TestProxyStoresTheCommitsOfCallbacks(t *testing.T) {
