@@ -99,17 +99,17 @@ func openBolt(path string) (*opened, error) {
 	return &opened{backend: b, scan: scan, file: info}, nil
 }
 
-// checkLinked returns a [*CorruptError] if path no longer names the opened file. Writes to that file
-// still succeed, but a restart would not find them.
+// checkLinked returns a [*CorruptError] if path no longer names the opened file, or that has shrunk. Writes to the
+// file still succeed, but a restart could not read them.
 func checkLinked(path string, opened os.FileInfo) error {
 	current, err := os.Stat(path)
 	deleted := errors.Is(err, fs.ErrNotExist)
-	replaced := err == nil && !os.SameFile(current, opened)
+	replaced := err == nil && (!os.SameFile(current, opened) || current.Size() < opened.Size())
 	if deleted || replaced {
 		return &CorruptError{
 			File:     path,
 			Location: "directory entry",
-			Problem:  "file was deleted, moved or replaced while in use",
+			Problem:  "file was deleted, moved, replaced or truncated while in use",
 		}
 	}
 	return nil

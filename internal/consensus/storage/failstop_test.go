@@ -432,6 +432,7 @@ func tear(r *rand.Rand, old, written []byte, complete bool) []byte {
 // Writes to a deleted file succeed, but are lost at the next start. The sleeps let the periodic check of the files run.
 func TestDeletedLogFileStopsTheStores(t *testing.T) {
 	replace := func(path string) error { return errors.Join(os.Remove(path), os.WriteFile(path, nil, 0o600)) }
+	empty := func(path string) error { return os.Truncate(path, 0) }
 	for name, c := range map[string]struct {
 		file   string
 		remove func(path string) error
@@ -440,6 +441,7 @@ func TestDeletedLogFileStopsTheStores(t *testing.T) {
 		"replaced":         {storage.LogFile, replace},
 		"deleted journal":  {storage.JournalFile, os.Remove},
 		"replaced journal": {storage.JournalFile, replace},
+		"emptied journal":  {storage.JournalFile, empty},
 	} {
 		bubble.Test(t, func(t *testing.T) {
 			cfg := config(t, t.TempDir())

@@ -111,16 +111,13 @@ func (d *modelDisk) Close() error { return nil }
 // crashes returns what the disk can be after a crash: that of the process, and power losses that keep none, one, all
 // but one, and random subsets of the unsynced sectors.
 //
-// If a record's sync fails, the node exits, and Linux keeps the pages in its cache as if they were written.
+// If a sync fails, the node exits, and Linux keeps the pages in its cache as if they were written.
 func (d *modelDisk) crashes(r *rand.Rand, step string) []*modelDisk {
 	all := []*modelDisk{{db: d.db, durable: d.durable, cached: bytes.Clone(d.cached), dirty: slices.Clone(d.dirty)}}
 	if len(d.dirty) == 0 {
 		return all
 	}
 	if step == syncBegins {
-		if d.db.metadata[0] != checkpointFormat {
-			return nil
-		}
 		return []*modelDisk{{db: d.db, durable: d.durable, cached: bytes.Clone(d.cached)}}
 	}
 	chosen := d.dirty[r.IntN(len(d.dirty))]

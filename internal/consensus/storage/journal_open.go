@@ -36,14 +36,16 @@ func (j *journal) resume(tail journalTail, metadata []byte) error {
 }
 
 // begin starts to use the journal of a raft.db that is complete. The file's content is of no value, but it is kept if
-// it is valid. Otherwise it is written in full, so that no later write changes the file's metadata.
+// it is valid. It is written in full, so that no later write changes the file's metadata, and because valid content
+// may be only in the page cache.
 func (j *journal) begin(content ring, metadata []byte) error {
 	_, highest, err := content.index(JournalFile, j.blocks)
 	if err != nil {
 		highest = 1 + rand.Uint64N(1<<62)
-		if _, err := j.file.WriteAt(blankRing(j.blocks, highest), 0); err != nil {
-			return err
-		}
+		content = blankRing(j.blocks, highest)
+	}
+	if err := j.writeBlocks(content, 0); err != nil {
+		return err
 	}
 	if err := j.resume(journalTail{newest: highest, highest: highest}, metadata); err != nil {
 		return err

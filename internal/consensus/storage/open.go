@@ -105,7 +105,7 @@ type Stores struct {
 	closeErr  error
 }
 
-// Open verifies and opens the storage in a directory. It returns an error, with nothing
+// Open verifies and opens the storage in a directory. It returns an error, with no entry or vote
 // changed, if the log is corrupt ([*CorruptError]), or if there is a gap between the snapshots and the
 // log ([*GapError]). A corrupt snapshot is skipped if the one before it and the log have all entries.
 func Open(cfg Config) (*Stores, error) {
