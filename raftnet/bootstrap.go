@@ -14,7 +14,7 @@ import (
 // InitLog initializes the stores on a node's first start and verifies them on later starts. An initial
 // member writes the bootstrap configuration as entry 1; a joining node receives its log from the leader.
 //
-// It returns a [*storage.CorruptError] if an initialized log is now empty, because the node may have
+// It returns a [*storage.CorruptError] if an initialized log is now empty or too short, because the node may have
 // forgotten votes and acknowledged entries, or if the log belongs to another data directory.
 //
 // identity is the data directory's identity file. Its flag Joined says that InitLog has succeeded before, and
@@ -33,7 +33,10 @@ func InitLog(identity *peer.Identity, stores Stores) error {
 					peer.IdentityFile, identity.ID),
 			}
 		}
-		return checkOwner(identity, stores.Stable)
+		if err := checkOwner(identity, stores.Stable); err != nil {
+			return err
+		}
+		return checkLength(identity, stores)
 	}
 
 	if identity.InitialMember() {
@@ -63,6 +66,22 @@ func checkOwner(identity *peer.Identity, stable raft.StableStore) error {
 		Location: "owner record",
 		Problem:  fmt.Sprintf("log belongs to another data directory than that of node %q", identity.ID),
 	}
+}
+
+// checkLength returns an error if the stores lack entries that the node has applied.
+func checkLength(identity *peer.Identity, stores Stores) error {
+	end, logErr := stores.Logs.LastIndex()
+	snapshots, listErr := stores.Snapshots.List()
+	if err := errors.Join(logErr, listErr); err != nil {
+		return fmt.Errorf("find the end of the log: %w", err)
+	}
+	for _, snapshot := range snapshots {
+		end = max(end, snapshot.Index)
+	}
+	if evidence := identity.ShortLogEvidence(end); evidence != "" {
+		return &storage.CorruptError{File: "the log", Location: "last entry", Problem: evidence}
+	}
+	return nil
 }
 
 const (

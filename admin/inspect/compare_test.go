@@ -142,6 +142,7 @@ func (s clusterFixture) checkLaggingNode(t *testing.T) {
 	s.tamper(t, shortest.Dir, func(stores *storage.Stores, last raft.Log) error {
 		return stores.Logs.DeleteRange(index+1, last.Index)
 	})
+	setProgress(t, shortest.Dir, shortest.ID, index)
 	result := mustInspect(t, dir)
 	assert.Empty(t, verdictOf(result))
 	assert.Len(t, result.Comparison.Digests, compared)

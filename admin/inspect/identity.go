@@ -2,10 +2,12 @@ package inspect
 
 import (
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strings"
 
 	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
 // This file compares the identity files of several nodes, to find a data directory that was swapped, wiped, or
@@ -90,6 +92,26 @@ func (n *dataDir) compareIdentity(witness *dataDir) {
 		return
 	}
 	n.addProblemOnce(p)
+}
+
+// reportShortLog adds a problem if an intact log is older than the identity file. [WriteBackup] can still use it.
+func (n *dataDir) reportShortLog() {
+	if n.identity == nil || n.log == nil {
+		return
+	}
+	end := n.report.Log.LastIndex
+	for _, snapshot := range n.report.Snapshots {
+		end = max(end, snapshot.Index)
+	}
+	if evidence := n.identity.ShortLogEvidence(end); evidence != "" {
+		n.addProblem(Problem{
+			Kind:     Diverged,
+			Part:     PartLog,
+			File:     filepath.Join(n.report.Dir, storage.LogFile),
+			Location: "last entry",
+			Message:  fmt.Sprintf("%s was rolled back in part: its %s", n.report.Dir, evidence),
+		})
+	}
 }
 
 // reportWitnesses adds a problem for each report of a rollback that the node has recorded. That does not keep

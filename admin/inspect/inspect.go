@@ -57,6 +57,7 @@ func examine(ctx context.Context, nodes []*dataDir) (Result, error) {
 			return Result{}, fmt.Errorf("build the state of %s: %w", n.report.Dir, err)
 		}
 		n.reportWitnesses()
+		n.reportShortLog()
 	}
 	compareIdentities(nodes)
 	c.compareStates()

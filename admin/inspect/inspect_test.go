@@ -82,6 +82,15 @@ func editFile(t *testing.T, path string, change func([]byte) []byte) {
 	require.NoError(t, os.WriteFile(path, change(content), 0o600))
 }
 
+// setProgress changes the applied index in a node's identity file.
+func setProgress(t *testing.T, dir, id string, index uint64) {
+	t.Helper()
+	identity, err := peer.OpenIdentity(dir, id)
+	require.NoError(t, err)
+	identity.Progress = index
+	require.NoError(t, identity.SetJoined())
+}
+
 func flipRandomBit(r *rand.Rand) func([]byte) []byte {
 	return func(b []byte) []byte {
 		b[r.IntN(len(b))] ^= 1 << r.IntN(8)
@@ -117,6 +126,12 @@ func TestCheck(t *testing.T) {
 		if err := WriteBackup(t.Context(), dir, io.Discard); err == nil || !strings.Contains(err.Error(), "is corrupt") {
 			t.Errorf("got %v, want the corruption to be reported", err)
 		}
+	})
+	t.Run("log from an older copy", func(t *testing.T) {
+		dir := copyOf(t, filepath.Join(s.dir, "n1"))
+		setProgress(t, dir, "n1", mustInspect(t, dir).Nodes[0].Log.LastIndex+1)
+		expectProblem(t, mustInspect(t, dir), Problem{Kind: Diverged, Part: PartLog, Message: "older copy"})
+		require.NoError(t, WriteBackup(t.Context(), dir, io.Discard), "it may be the best directory left")
 	})
 	t.Run("superseded entries", func(t *testing.T) { s.checkSuperseded(t) })
 	t.Run("in use", func(t *testing.T) { s.checkInUse(t) })

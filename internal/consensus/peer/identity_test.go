@@ -138,6 +138,23 @@ func TestLostLogIsRejected(t *testing.T) {
 	}
 }
 
+// The log has the entry 1. One that is older than the identity file has lost entries that the node had applied.
+func TestLogThatEndsBeforeTheProgressIsRejected(t *testing.T) {
+	dir := t.TempDir()
+	require.NoError(t, startAndStop(t, dir))
+	startAt := func(progress uint64) error {
+		identity, err := peer.OpenIdentity(dir, "n1")
+		require.NoError(t, err)
+		identity.Progress = progress
+		require.NoError(t, identity.SetJoined())
+		return startAndStop(t, dir)
+	}
+	require.NoError(t, startAt(1))
+	var corrupt *storage.CorruptError
+	require.ErrorAs(t, startAt(2), &corrupt)
+	require.Contains(t, corrupt.Problem, "older copy")
+}
+
 func TestIdentityCorruptionIsDetected(t *testing.T) {
 	dir := t.TempDir()
 	identity, err := peer.OpenIdentity(dir, "n1")

@@ -106,3 +106,13 @@ func (i *Identity) RollbackEvidence(seen LastStart) string {
 	}
 	return own.historyConflict(seen)
 }
+
+// ShortLogEvidence says how the identity file shows that only the log and the snapshots, which reach the index end, were
+// replaced with an older copy. It returns "" if it does not. A node applies only entries that are durable.
+func (i *Identity) ShortLogEvidence(end uint64) string {
+	if applied := i.progress(); applied > end {
+		return fmt.Sprintf("log ends at index %d, but %s shows that the node had applied %d, so it is an older copy",
+			end, IdentityFile, applied)
+	}
+	return ""
+}
