@@ -64,13 +64,16 @@ func writeJSON(w io.Writer, v any) error {
 }
 
 // show prints the result of a command: v with -o json, or else what table writes.
-func (a *app) show(v any, table func(w io.Writer)) error {
+func (a *app) show(v any, table func(w io.Writer)) error { return a.showOn(a.stdout, v, table) }
+
+// showOn is like [app.show], but writes to out.
+func (a *app) showOn(out io.Writer, v any, table func(w io.Writer)) error {
 	if a.output.value == "json" {
-		return writeJSON(a.stdout, v)
+		return writeJSON(out, v)
 	}
 	var text strings.Builder
 	table(&text)
-	if _, err := io.WriteString(a.stdout, quote.Escape(text.String())); err != nil {
+	if _, err := io.WriteString(out, quote.Escape(text.String())); err != nil {
 		return fmt.Errorf("write output: %w", err)
 	}
 	return nil

@@ -19,7 +19,7 @@ import (
 // stream begins with a "listing" of the current leases, which can span several updates: the first has Reset set,
 // and the last Synced. The listing is repeated if the watch has missed events.
 //
-// In this file, app.updates reads the stream, watchListing.lines turns each update into lines, and printWatchLine
+// In this file, app.updates reads the stream, watchListing.lines turns each update into lines, and printWatchLines
 // (watch_output.go) prints each as a table row or as JSON.
 
 func (a *app) watchCommand() *cobra.Command {
@@ -88,10 +88,8 @@ func (a *app) watch(ctx context.Context, req lease.WatchRequest) error {
 					return err
 				}
 			}
-			for line := range listed.lines(u) {
-				if err := a.printWatchLine(line); err != nil {
-					return err
-				}
+			if err := a.printWatchLines(listed.lines(u)); err != nil {
+				return err
 			}
 		}
 		return nil

@@ -1,8 +1,10 @@
 package main
 
 import (
+	"bufio"
 	"fmt"
 	"io"
+	"iter"
 	"strconv"
 	"strings"
 	"time"
@@ -89,9 +91,22 @@ func (l watchLine) json() any {
 	}
 }
 
-// printWatchLine prints a line immediately.
-func (a *app) printWatchLine(l watchLine) error {
-	return a.show(l.json(), func(w io.Writer) {
+// printWatchLines prints the lines of one update, with few writes, and keeps none back.
+func (a *app) printWatchLines(lines iter.Seq[watchLine]) error {
+	out := bufio.NewWriter(a.stdout)
+	for line := range lines {
+		if err := a.printWatchLine(out, line); err != nil {
+			return err
+		}
+	}
+	if err := out.Flush(); err != nil {
+		return fmt.Errorf("write output: %w", err)
+	}
+	return nil
+}
+
+func (a *app) printWatchLine(out io.Writer, l watchLine) error {
+	return a.showOn(out, l.json(), func(w io.Writer) {
 		switch l.kind {
 		case kindListing:
 			fmt.Fprintln(w, "held now:")

@@ -15,7 +15,10 @@ import (
 )
 
 // isVisible reports whether a terminal shows r as itself.
-func isVisible(r rune) bool {
+func isVisible(r rune) bool { return ' ' <= r && r <= '~' || isVisibleBeyondASCII(r) }
+
+// isVisibleBeyondASCII is too slow for every character of a long listing.
+func isVisibleBeyondASCII(r rune) bool {
 	const blankBraille = '\u2800'
 	return strconv.IsPrint(r) && r != blankBraille &&
 		!unicode.In(r, unicode.Other_Default_Ignorable_Code_Point, unicode.Variation_Selector)
@@ -40,6 +43,7 @@ func startsInvalid(s string) bool {
 // Escape replaces invisible characters other than newlines with Go escape sequences.
 func Escape(s string) string {
 	var b strings.Builder
+	b.Grow(len(s))
 	for i, r := range s {
 		switch {
 		case r == utf8.RuneError && startsInvalid(s[i:]):
@@ -57,6 +61,9 @@ func Escape(s string) string {
 // EscapeJSON replaces invisible characters in encoded JSON with \uXXXX. The value is unchanged,
 // because non-ASCII characters occur only inside strings.
 func EscapeJSON(text string) string {
+	if allVisible(strings.TrimSuffix(text, "\n")) {
+		return text
+	}
 	var b strings.Builder
 	for _, r := range text {
 		switch {
