@@ -4,10 +4,10 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/leasenode/leasenode/internal/consensus/peer"
-
 	"github.com/hashicorp/raft"
 
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 )
 
@@ -70,18 +70,39 @@ func checkOwner(identity *peer.Identity, stable raft.StableStore) error {
 
 // checkLength returns an error if the stores lack entries that the node has applied.
 func checkLength(identity *peer.Identity, stores Stores) error {
-	end, logErr := stores.Logs.LastIndex()
-	snapshots, listErr := stores.Snapshots.List()
-	if err := errors.Join(logErr, listErr); err != nil {
-		return fmt.Errorf("find the end of the log: %w", err)
+	end, err := stores.Logs.LastIndex()
+	if err == nil && identity.ShortLogEvidence(end) != "" { // reading the snapshots is slow, and rarely needed
+		var inSnapshots uint64
+		inSnapshots, err = snapshotsEnd(stores.Snapshots)
+		end = max(end, inSnapshots)
 	}
-	for _, snapshot := range snapshots {
-		end = max(end, snapshot.Index)
+	if err != nil {
+		return fmt.Errorf("find the end of the log: %w", err)
 	}
 	if evidence := identity.ShortLogEvidence(end); evidence != "" {
 		return &storage.CorruptError{File: "the log", Location: "last entry", Problem: evidence}
 	}
 	return nil
+}
+
+// snapshotsEnd returns the last index in any snapshot. One can contain more than its label says, even more than a later one.
+func snapshotsEnd(store raft.SnapshotStore) (end uint64, err error) {
+	snapshots, err := store.List()
+	if err != nil {
+		return 0, err
+	}
+	for _, snapshot := range snapshots {
+		_, content, err := store.Open(snapshot.ID)
+		if err != nil {
+			return 0, err
+		}
+		index, _, err := fsm.SnapshotPosition(content)
+		if err := errors.Join(err, content.Close()); err != nil {
+			return 0, err
+		}
+		end = max(end, snapshot.Index, index)
+	}
+	return end, nil
 }
 
 const (

@@ -2,12 +2,16 @@ package raftnet_test
 
 import (
 	"bytes"
+	"errors"
+	"io"
 	"testing"
 	"testing/synctest"
 
 	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/raftnet"
 )
 
@@ -29,6 +33,32 @@ func TestSnapshotDoesNotRollBackState(t *testing.T) {
 		f.wantApplied(9)
 		f.replicate(log, appendRequest{first: 8, last: 11, commit: 11})
 		f.wantApplied(11)
+	})
+}
+
+// A node that has installed those two snapshots has applied more than any label or its log says, and is intact.
+func TestSnapshotThatExceedsItsLabelIsNoRollback(t *testing.T) {
+	withFollower(t, func(t *testing.T, f *follower) {
+		identity, err := peer.OpenIdentity(t.TempDir(), "n0")
+		require.NoError(t, err)
+		table := peer.Table{{ID: "n0", Addr: "n0", Incarnation: identity.Incarnation}}
+		require.NoError(t, identity.Join(peer.InitialMembership(table), fsm.DefaultSettings()))
+		store := raft.NewInmemStore()
+		snapshots, err := raft.NewFileSnapshotStore(t.TempDir(), 2, io.Discard)
+		require.NoError(t, err)
+		stores := raftnet.Stores{Logs: &slowLog{LogStore: store}, Stable: store, Snapshots: snapshots}
+		require.NoError(t, raftnet.InitLog(identity, stores))
+		for label, content := range map[uint64]uint64{5: 9, 7: 7} {
+			_, data := f.snapshotOf(newLeaderLog().through(9, 2), content)
+			sink, err := snapshots.Create(raft.SnapshotVersionMax, label, 2, raft.Configuration{}, 1, nil)
+			require.NoError(t, err)
+			_, err = sink.Write(data)
+			require.NoError(t, errors.Join(err, sink.Close()))
+		}
+		identity.Progress = 9
+		require.NoError(t, raftnet.InitLog(identity, stores))
+		identity.Progress = 10
+		require.ErrorContains(t, raftnet.InitLog(identity, stores), "older copy")
 	})
 }
 
