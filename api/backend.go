@@ -201,6 +201,8 @@ type Config struct {
 	Access *access.Control
 	// Unauthenticated names the ports that are open to anyone on the network, for status.
 	Unauthenticated []string
+	// Priority is the node's priority for leadership, from 0 to 100. It is only reported.
+	Priority int
 	// Init creates the cluster, unless it exists.
 	Init func(context.Context, lease.InitRequest) (lease.InitResult, error)
 	// Backup streams a backup of this node's state to send, and returns when both have finished. It

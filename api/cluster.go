@@ -78,6 +78,7 @@ func (n Config) status() *peerpb.StateResponse {
 		Term:         n.Backend().Term(),
 		AppliedIndex: n.Backend().AppliedIndex(),
 		Version:      n.Version,
+		Priority:     uint32(n.Priority),
 
 		Problem:         condition.Problem,
 		Unauthenticated: n.Unauthenticated,
@@ -156,6 +157,7 @@ func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*
 			AppliedIndex: states[i].GetAppliedIndex(),
 			Policy:       states[i].GetPolicy(),
 			Version:      states[i].GetVersion(),
+			Priority:     states[i].GetPriority(),
 
 			Unauthenticated: states[i].GetUnauthenticated(),
 		})

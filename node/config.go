@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/base/failback"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/internal/protocol"
@@ -80,6 +81,8 @@ type Config struct {
 	// ElectionTimeout scales the request and handshake timeouts between nodes: see [raftnet.Tuning]. It is between
 	// 1 s and 1 min, or 0 for the default.
 	ElectionTimeout time.Duration
+	// Priority is from 0 to 100. A leader hands over to a healthy voter with a higher one: see [raftnet.Config].
+	Priority int
 	// TLS holds the certificate and key presented to clients, and the CAs that verify client
 	// certificates. Without it, clients are not authenticated.
 	TLS TLSFiles
@@ -249,6 +252,9 @@ func (c Config) limitErrors() (errs []error) {
 		if limit.value > limit.max {
 			errs = append(errs, fmt.Errorf("%s: is %d: it must be 1 to %d", limit.flag, limit.value, limit.max))
 		}
+	}
+	if c.Priority < 0 || c.Priority > failback.MaxPriority {
+		errs = append(errs, fmt.Errorf("priority: is %d: it must be between 0 and %d", c.Priority, failback.MaxPriority))
 	}
 	if c.ElectionTimeout != 0 && (c.ElectionTimeout < time.Second || c.ElectionTimeout > time.Minute) {
 		errs = append(errs, fmt.Errorf("election-timeout: is %v: it must be between 1s and 1m", c.ElectionTimeout))

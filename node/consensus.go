@@ -90,6 +90,7 @@ func (n *Node) openConsensus(ctx context.Context) error {
 		Committed:    n.port.Committed,
 		Stores:       n.raftStores(),
 		Abstain:      n.stores.Full, // a node with a full disk does not stand for election
+		Priority:     n.cfg.Priority,
 		Clock:        n.deps.Clock,
 		Yield:        n.yield,
 		TestClock:    n.deps.TestClock,

@@ -90,6 +90,7 @@ func (n *Node) newAPIConfig() api.Config {
 		Limits:          n.deps.APILimits,
 		Watch:           n.deps.Watch,
 		Unauthenticated: n.unauthenticatedPorts(),
+		Priority:        n.cfg.Priority,
 	}
 }
 

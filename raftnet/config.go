@@ -38,6 +38,9 @@ type Config struct {
 	// Abstain reports whether the node must not campaign now, because it cannot
 	// write its log. It must not block.
 	Abstain func() bool
+	// Priority is from 0 to 100. A leader hands over to a voter with a higher one, once that has been healthy for 10 s,
+	// or for longer after handovers that did not last. Elections disregard it.
+	Priority int
 	// KeyQuotas returns the limits on the number of keys under each prefix. The leader retires (deletes) idle
 	// keys before a limit is reached. May be nil.
 	KeyQuotas func() []protocol.PrefixQuota

@@ -47,6 +47,7 @@ func newMonitor(r *replica) *monitor {
 		Peers:      r.cfg.Peers,
 		MinSilence: r.cfg.Tuning.MinSilence,
 		Timeout:    r.cfg.Tuning.ElectionTimeout,
+		Priority:   r.cfg.Priority,
 		Count:      r.cfg.Metrics.failoverEvent,
 		Logger:     r.cfg.Logger.Named("failover"),
 	})

@@ -17,12 +17,16 @@ import (
 // transferPoll is how often the progress of a transfer is checked.
 const transferPoll = 2 * time.Millisecond
 
+// successorLag is how many entries a voter may lack, and still be chosen as the successor for its priority. One
+// request usually carries that many.
+const successorLag = 64
+
 // errMayBeElected means that a transfer timed out but may still complete, because TimeoutNow cannot
 // be revoked.
 var errMayBeElected = errors.New("was sent a request to campaign and may still be elected")
 
-// leaderTransfer moves the leadership to another voter: on request, at shutdown, or because this
-// node's disk is slow.
+// leaderTransfer moves the leadership to another voter: on request, at shutdown, because this
+// node's disk is slow, or because the voter has a higher priority.
 //
 // A transfer has three steps:
 //
@@ -196,6 +200,7 @@ func (t *leaderTransfer) resign() {
 }
 
 // bestFollower returns the voter with the most complete log among those that could lead, or "" if there is none.
+// A voter with a higher priority comes first if it is about as good, which saves a second transfer.
 func (t *leaderTransfer) bestFollower() raft.ServerID {
 	var best raft.ServerID
 	highest := uint64(0)
@@ -204,6 +209,16 @@ func (t *leaderTransfer) bestFollower() raft.ServerID {
 		p := peers[string(id)]
 		if matched := t.matched(id); p.Responsive && p.Electable && matched >= highest {
 			best, highest = id, matched
+		}
+	}
+
+	complete := peers[string(best)]
+	for _, id := range t.voters() {
+		p := peers[string(id)]
+		keepsUp := t.matched(id)+successorLag >= highest && !clearlySlower(p.Progress, complete.Progress)
+		couldLead := p.Responsive && p.Electable && !t.failures.isRecent(string(id))
+		if couldLead && keepsUp && p.Priority > peers[string(best)].Priority {
+			best = id
 		}
 	}
 	return best

@@ -54,7 +54,7 @@ type membership struct {
 	tick         func(context.Context) error          // commits an entry without mutations
 	roundTimeout func(...raft.ServerID) time.Duration // how long those members may take to store an entry
 	// changing is a semaphore that serializes membership changes, version changes, and the
-	// leadership transfers of a slow leader.
+	// leadership transfers that a slow or less preferred leader starts.
 	changing chan struct{}
 }
 

@@ -48,7 +48,7 @@ func NewMetrics(registry prometheus.Registerer) *Metrics {
 		}),
 		failovers: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "leasenode_failover_events_total",
-			Help: "Decisions of the failure detector: suspected, recovered, campaigned or handed_over.",
+			Help: "Decisions of the failure detector: suspected, recovered, campaigned, handed_over or handed_over_priority.",
 		}, []string{"event"}),
 	}
 	m.handoffs = prometheus.NewCounterVec(prometheus.CounterOpts{
@@ -70,7 +70,8 @@ func NewMetrics(registry prometheus.Registerer) *Metrics {
 	})
 
 	// Create every series now, so that it is exported as 0 before its first event.
-	for _, event := range []failover.Event{failover.Suspected, failover.Recovered, failover.Campaigned, transferStarted} {
+	events := []failover.Event{failover.Suspected, failover.Recovered, failover.Campaigned, transferStarted, priorityTransferStarted}
+	for _, event := range events {
 		m.failovers.WithLabelValues(string(event))
 	}
 	for _, outcome := range []entryOutcome{entryApplied, entryNotDone, entryUnknown} {
@@ -120,6 +121,9 @@ func (m *Metrics) confirmed() { m.rounds.Inc() }
 
 // transferStarted is the event of a slow leader that starts a leadership transfer.
 const transferStarted failover.Event = "handed_over"
+
+// priorityTransferStarted is the event of a leader that starts a transfer to a voter with a higher priority.
+const priorityTransferStarted failover.Event = "handed_over_priority"
 
 func (m *Metrics) failoverEvent(e failover.Event) { m.failovers.WithLabelValues(string(e)).Inc() }
 

@@ -20,14 +20,15 @@ const stopWait = 2 * time.Second
 type Node struct {
 	*replica
 	// Each component uses only those above it.
-	monitor    *monitor        // measures latencies, and runs the failure detector
-	waits      *waitQueues     // holds the acquires that wait for a key
-	admission  *admission      // rejects new leases under overload
-	proposer   *proposer       // packs mutations into log entries
-	reads      *readIndex      // confirms the leadership for linearizable reads
-	transfers  *leaderTransfer // moves the leadership to another voter
-	membership *membership     // adds and removes members
-	retirer    *retirer        // deletes the records of idle keys
+	monitor    *monitor          // measures latencies, and runs the failure detector
+	waits      *waitQueues       // holds the acquires that wait for a key
+	admission  *admission        // rejects new leases under overload
+	proposer   *proposer         // packs mutations into log entries
+	reads      *readIndex        // confirms the leadership for linearizable reads
+	transfers  *leaderTransfer   // moves the leadership to another voter
+	membership *membership       // adds and removes members
+	preference *leaderPreference // hands over to a higher priority
+	retirer    *retirer          // deletes the records of idle keys
 
 	stop    context.CancelFunc
 	closing sync.Once
@@ -56,7 +57,7 @@ func Open(cfg Config) (*Node, error) {
 	}
 
 	n.wg.Go(n.monitor.watchMainLoop)
-	n.wg.Go(n.transfers.slowLeaderLoop)
+	n.wg.Go(func() { n.transfers.slowLeaderLoop(n.preference.check) })
 	n.wg.Go(n.monitor.quorumLoop)
 	n.wg.Go(func() { n.monitor.detector.Run(n.ctx) })
 	return n, nil
@@ -88,7 +89,7 @@ func newNode(cfg Config) *Node {
 	n.proposer = newProposer(r, queue, n.waits, &n.monitor.timings)
 	n.reads = &readIndex{replica: r, wake: make(chan struct{}, 1)}
 
-	// This semaphore keeps membership changes and the transfers of a slow leader from overlapping.
+	// This semaphore keeps membership changes and the transfers that a leader starts itself from overlapping.
 	changing := make(chan struct{}, 1)
 	n.transfers = &leaderTransfer{replica: r, monitor: n.monitor, proposer: n.proposer, changing: changing}
 	n.membership = &membership{
@@ -98,6 +99,7 @@ func newNode(cfg Config) *Node {
 		roundTimeout: n.monitor.roundTimeout,
 		changing:     changing,
 	}
+	n.preference = &leaderPreference{membership: n.membership, began: time.Now(), busy: make(chan struct{}, 1)}
 	n.retirer = &retirer{
 		replica:       r,
 		propose:       n.Propose,
@@ -157,6 +159,7 @@ func (n *Node) stateMachine() raft.BatchingFSM {
 func (n *Node) Close() error {
 	var err error
 	n.closing.Do(func() {
+		n.preference.close()
 		n.drain()
 		n.transfers.resign()
 		n.stop()

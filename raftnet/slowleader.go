@@ -1,6 +1,9 @@
 package raftnet
 
 import (
+	"cmp"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -36,16 +39,19 @@ type advantage struct {
 
 // slowLeaderLoop transfers the leadership while this node's disk is slow and a voter's is not. A leader
 // that is too stalled for that is deposed by its followers: see package failover.
-func (t *leaderTransfer) slowLeaderLoop() {
+//
+// It calls checkPriorities in each round, so that priorities need no timer of their own.
+func (t *leaderTransfer) slowLeaderLoop(checkPriorities func()) {
 	var advantages map[string]advantage
 	var transferredAt time.Time
 	t.repeat(slowLeaderPoll, func() {
+		checkPriorities()
 		advantages = t.nextAdvantages(advantages)
 		if time.Since(transferredAt) < transferBackoff {
 			return
 		}
-		for id, a := range advantages {
-			if t.failures.isRecent(id) || !t.isProven(id, a) {
+		for _, id := range t.byPriority(advantages) {
+			if t.failures.isRecent(id) || !t.isProven(id, advantages[id]) {
 				continue
 			}
 			if transferred := t.yieldTo(id); transferred {
@@ -54,6 +60,17 @@ func (t *leaderTransfer) slowLeaderLoop() {
 			// Try only one voter per check. An attempt takes time, and holds up the clients' requests.
 			break
 		}
+	})
+}
+
+// byPriority returns the voters that have an advantage, the highest priority first.
+func (t *leaderTransfer) byPriority(advantages map[string]advantage) []string {
+	if len(advantages) == 0 {
+		return nil
+	}
+	peers := t.monitor.detector.Peers()
+	return slices.SortedFunc(maps.Keys(advantages), func(a, b string) int {
+		return cmp.Compare(peers[b].Priority, peers[a].Priority)
 	})
 }
 

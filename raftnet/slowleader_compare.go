@@ -46,6 +46,11 @@ func clearlyHealthier(p failover.Peer, ownWrite time.Duration) bool {
 	return p.Responsive && p.Electable && ownWrite > diskFactor*peerWrite+diskMargin
 }
 
+// clearlySlower reports whether a writes much slower than b. If not, b is not [clearlyHealthier] for a leader a.
+func clearlySlower(a, b failover.Progress) bool {
+	return a.WriteLatency > diskFactor*b.WriteLatency+diskMargin
+}
+
 // ownWriteLatency returns the latency by which the leader's disk is judged. Normally that is its fastest recent write,
 // so the leader counts as slow only if all of them were. But a stall of the write in progress counts immediately.
 //

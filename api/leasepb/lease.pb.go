@@ -3826,8 +3826,11 @@ type Member struct {
 	// The ports at which it accepts unauthenticated connections on a non-loopback address:
 	// "api", "peer" or "metrics".
 	Unauthenticated []string `protobuf:"bytes,11,rep,name=unauthenticated,proto3" json:"unauthenticated,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Its --priority, from 0 to 100: a leader hands over to a healthy voter with
+	// a higher one. 0 if the member is unreachable.
+	Priority      uint32 `protobuf:"varint,12,opt,name=priority,proto3" json:"priority,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Member) Reset() {
@@ -3928,6 +3931,13 @@ func (x *Member) GetUnauthenticated() []string {
 		return x.Unauthenticated
 	}
 	return nil
+}
+
+func (x *Member) GetPriority() uint32 {
+	if x != nil {
+		return x.Priority
+	}
+	return 0
 }
 
 var File_api_leasepb_lease_proto protoreflect.FileDescriptor
@@ -4250,7 +4260,7 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\x06leader\x18\x05 \x01(\v2\x14.leasenode.v1.LeaderR\x06leader\x12\x1e\n" +
 	"\n" +
 	"base_epoch\x18\x06 \x01(\x04R\n" +
-	"base_epoch\"\x9c\x02\n" +
+	"base_epoch\"\xb8\x02\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1c\n" +
 	"\tpeer_addr\x18\x02 \x01(\tR\tpeer_addr\x12\x1a\n" +
@@ -4262,7 +4272,8 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\aversion\x18\b \x01(\tR\aversion\x12\x18\n" +
 	"\aproblem\x18\n" +
 	" \x01(\tR\aproblem\x12(\n" +
-	"\x0funauthenticated\x18\v \x03(\tR\x0funauthenticated2\xd6\b\n" +
+	"\x0funauthenticated\x18\v \x03(\tR\x0funauthenticated\x12\x1a\n" +
+	"\bpriority\x18\f \x01(\rR\bpriority2\xd6\b\n" +
 	"\fLeaseService\x12=\n" +
 	"\aAcquire\x12\x1c.leasenode.v1.AcquireRequest\x1a\x14.leasenode.v1.Result\x129\n" +
 	"\x05Renew\x12\x1a.leasenode.v1.RenewRequest\x1a\x14.leasenode.v1.Result\x12J\n" +

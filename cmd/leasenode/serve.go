@@ -152,6 +152,8 @@ func (o *serveOptions) define(cmd *cobra.Command) {
 	flags.DurationVar(&o.config.ElectionTimeout, "election-timeout", node.DefaultElectionTimeout,
 		"Raft election timeout, 1s to 1m; also scales peer timeouts and failure detection; "+
 			"raise it on all nodes for slow networks or disks")
+	flags.IntVar(&o.config.Priority, "priority", 0,
+		"preference for this node as the leader, 0 to 100; a leader hands over to a healthy voter with a higher one")
 	flags.Uint64Var(&o.config.HoldVersion, "hold-version", 0,
 		"cap the cluster's log entry version to allow a downgrade (default: no cap)")
 

@@ -104,10 +104,27 @@ func printStatus(w io.Writer, v view) {
 	for _, p := range s.Pending {
 		rows = append(rows, []string{p.ID, "pending", "-", "-", "-", orDash(p.APIAddr), p.PeerAddr})
 	}
-	writeColumns(w, rows)
+	writeColumns(w, withPriorities(rows, s.Members))
 	if text := policiesText(s); text != "" {
 		fmt.Fprintf(w, "\n%s\n", text)
 	}
+}
+
+// withPriorities adds a column to a table of nodes if any member has a priority. The rows are the heading, the members
+// and the pending nodes.
+func withPriorities(rows [][]string, members []client.Member) [][]string {
+	if !slices.ContainsFunc(members, func(m client.Member) bool { return m.Priority > 0 }) {
+		return rows
+	}
+	rows[0] = append(rows[0], "PRIORITY")
+	for i, row := range rows[1:] {
+		priority := "-"
+		if i < len(members) && isReachable(members[i]) {
+			priority = strconv.Itoa(members[i].Priority)
+		}
+		rows[i+1] = append(row, priority)
+	}
+	return rows
 }
 
 // restoreText says why a restored cluster rejects acquires.

@@ -45,6 +45,7 @@ type memberJSON struct {
 	AppliedIndex uint64 `json:"applied_index"`
 	Policy       string `json:"policy,omitempty"`
 	Version      string `json:"version,omitempty"`
+	Priority     int    `json:"priority,omitempty"`
 
 	Unauthenticated []string `json:"unauthenticated,omitempty"`
 }
@@ -85,6 +86,7 @@ func statusOf(s client.Status) statusJSON {
 			AppliedIndex:    m.AppliedIndex,
 			Policy:          m.Policy,
 			Version:         m.Version,
+			Priority:        m.Priority,
 			Unauthenticated: m.Unauthenticated,
 		})
 	}

@@ -77,6 +77,9 @@ type Member struct {
 	Unauthenticated []string
 	// Version is the version of the member's binary, or empty if it is unreachable.
 	Version string
+	// Priority is from 0 to 100: a leader hands over to a healthy voter with a higher one. It is 0 if the member is
+	// unreachable.
+	Priority int
 }
 
 // Lagging reports whether m is reachable but behind the other members, as after a restart. A
@@ -128,6 +131,7 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 			Policy:          m.GetPolicy(),
 			Version:         m.GetVersion(),
 			Unauthenticated: m.GetUnauthenticated(),
+			Priority:        int(m.GetPriority()),
 		})
 	}
 

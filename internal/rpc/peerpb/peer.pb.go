@@ -112,8 +112,10 @@ type StateResponse struct {
 	RoundTripMs    map[string]int64 `protobuf:"bytes,13,rep,name=round_trip_ms,json=roundTripMs,proto3" json:"round_trip_ms,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// As in leasenode.v1.Member.
 	Unauthenticated []string `protobuf:"bytes,14,rep,name=unauthenticated,proto3" json:"unauthenticated,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// As in leasenode.v1.Member.
+	Priority      uint32 `protobuf:"varint,15,opt,name=priority,proto3" json:"priority,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StateResponse) Reset() {
@@ -237,6 +239,13 @@ func (x *StateResponse) GetUnauthenticated() []string {
 	return nil
 }
 
+func (x *StateResponse) GetPriority() uint32 {
+	if x != nil {
+		return x.Priority
+	}
+	return 0
+}
+
 // Digest is the digest of the state after the entry at index was applied.
 type Digest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -298,7 +307,7 @@ const file_internal_rpc_peerpb_peer_proto_rawDesc = "" +
 	"\fStateRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x123\n" +
 	"\adigests\x18\x02 \x03(\v2\x19.leasenode.peer.v1.DigestR\adigests\x12\x18\n" +
-	"\aconfirm\x18\x03 \x01(\bR\aconfirm\"\x8d\x04\n" +
+	"\aconfirm\x18\x03 \x01(\bR\aconfirm\"\xa9\x04\n" +
 	"\rStateResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x19\n" +
 	"\bapi_addr\x18\x02 \x01(\tR\aapiAddr\x12\x12\n" +
@@ -312,7 +321,8 @@ const file_internal_rpc_peerpb_peer_proto_rawDesc = "" +
 	"\aproblem\x18\v \x01(\tR\aproblem\x12(\n" +
 	"\x10write_latency_ms\x18\f \x01(\x03R\x0ewriteLatencyMs\x12U\n" +
 	"\rround_trip_ms\x18\r \x03(\v21.leasenode.peer.v1.StateResponse.RoundTripMsEntryR\vroundTripMs\x12(\n" +
-	"\x0funauthenticated\x18\x0e \x03(\tR\x0funauthenticated\x1a>\n" +
+	"\x0funauthenticated\x18\x0e \x03(\tR\x0funauthenticated\x12\x1a\n" +
+	"\bpriority\x18\x0f \x01(\rR\bpriority\x1a>\n" +
 	"\x10RoundTripMsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"0\n" +

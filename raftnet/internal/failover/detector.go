@@ -64,6 +64,8 @@ type Config struct {
 	MinSilence time.Duration
 	// Timeout is raft's election timeout. It limits a ping, and the wait for an election.
 	Timeout time.Duration
+	// Priority is only published, in [Report].
+	Priority int
 	// Count is called with each event. It must not block.
 	Count  func(Event)
 	Logger hclog.Logger

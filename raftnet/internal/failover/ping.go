@@ -33,6 +33,8 @@ type Report struct {
 
 	// Electable means that the node is a voter, and could serve as the leader.
 	Electable bool `json:"electable,omitempty"`
+	// Priority says how much the operator wants the node to lead. Elections disregard it.
+	Priority int `json:"priority,omitempty"`
 	// Attempts ranks the candidates: the one with the lowest count campaigns first. Otherwise a node that responds to
 	// pings but cannot lead would try again and again.
 	//

@@ -18,6 +18,7 @@ func (d *Detector) Report() Report {
 		Term:            s.Term,
 		IsLeader:        s.State == raft.Leader,
 		Electable:       d.electable(s),
+		Priority:        d.cfg.Priority,
 		Attempts:        d.candidacy.attempts,
 		Progress:        s.Progress,
 		Campaigning:     d.campaigningLocked(s),

@@ -10,6 +10,14 @@ import { confirmAction } from './dialog.js';
 import { h, replaceIfChanged, setText } from './dom.js';
 import { count, counted, duration } from './format.js';
 
+/** Returns a sentence if member, as the leader, would hand over to a voter with a higher priority. */
+function undoneText(member, { members }) {
+  const voters = members.filter((m) => m.role !== 'learner');
+  const preferred = voters.reduce((a, b) => (b.priority > a.priority ? b : a), member);
+  if (preferred === member) return '';
+  return ` The transfer will be undone, because ${preferred.id} has a higher priority.`;
+}
+
 /** The available actions for a member, each {label, detail, confirm, action, isDangerous}. */
 function changesOf(member, status) {
   const { id, role } = member;
@@ -19,7 +27,7 @@ function changesOf(member, status) {
     changes.push({
       action: 'transfer',
       label: 'Transfer leadership',
-      detail: `${status.leader || 'The leader'} steps down. Requests are delayed by tens of milliseconds, and no lease is lost.`,
+      detail: `${status.leader || 'The leader'} steps down. Requests are delayed by tens of milliseconds, and no lease is lost.${undoneText(member, status)}`,
       confirm: `Make ${id} the leader`,
     });
   }
@@ -145,6 +153,10 @@ function columnsOf({ members, digests }) {
     { title: 'Peer address', text: (m) => m.peer_addr },
     { title: 'Version', text: (m) => m.version },
   ];
+  if (members.some((m) => m.priority > 0)) {
+    // An unreachable member has no API address, and its priority is unknown.
+    columns.push({ title: 'Priority', text: (m) => (m.api_addr ? String(m.priority) : '') });
+  }
   if (members.some((m) => m.policy !== '')) {
     columns.push({ title: 'Policy', text: (m) => m.policy });
   }
