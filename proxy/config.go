@@ -19,6 +19,7 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/internal/base/connlimit"
+	"github.com/leasenode/leasenode/internal/base/failback"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
@@ -63,6 +64,8 @@ type Config struct {
 	// NoBalance keeps keys from moving for balance, which suits state that is only in memory. Nil means true with
 	// {secret}, and false otherwise.
 	NoBalance *bool
+	// Priority, from 0 to 100, makes a leader with a lower one hand over to this replica. It must be 0 without the fixed key.
+	Priority int
 
 	// Callback is the application's path that gets a POST when a key starts or stops. It is optional.
 	Callback string
@@ -263,6 +266,9 @@ func (c *Config) validate(rules *keys.Rules) error {
 	require(c.HangTimeout >= 3*core.TickInterval, "hang-timeout", c.HangTimeout, "at least 3s")
 	require(c.StartTimeout >= 0, "start-timeout", c.StartTimeout, "0 or more")
 	require(c.ClientTimeout >= core.TickInterval, "client-timeout", c.ClientTimeout, "at least 1s")
+	require(c.Priority >= 0 && c.Priority <= failback.MaxPriority, "priority", c.Priority, "0 to 100")
+	require(c.Priority == 0 || rules.Fixed() != "", "priority", c.Priority,
+		"omitted without --key main, because tenants are spread over all replicas, and none of them leads")
 	require(c.MaxKeys > 0, "capacity", c.MaxKeys, "positive")
 	require(c.SQLiteRetention >= 0, "sqlite-retention", c.SQLiteRetention, "0 or more")
 	require(c.SQLiteTimeout > 0, "sqlite-timeout", c.SQLiteTimeout, "positive")

@@ -147,6 +147,8 @@ func defineProxyFlags(flags *pflag.FlagSet, c *proxy.Config) {
 
 	c.NoBalance = flags.Bool("no-balance", false,
 		"keep keys where they are, for state that is only in memory (default: true with {secret})")
+	flags.IntVar(&c.Priority, "priority", 0,
+		"0 to 100; with --key main, the leader hands over to a healthy replica with a higher one")
 	flags.StringVar(&c.Callback, "callback", "", "application path that gets a POST when a key starts or stops")
 	flags.StringVar(&c.Health, "health", "",
 		"application path that must respond to GET below 400 for the replica to be healthy (default: "+

@@ -27,6 +27,10 @@ type balancer[T any] struct {
 func (b *balancer[T]) tickLocked() {
 	p := b.placer
 	current := p.loadsWithSuspectsLocked() // the key counts of this replica and its peers
+	equals := p.preference.amongEqualsLocked(current)
+	if len(b.replica.keys.byKey) == b.replica.listed.reservedCount { // all its keys are listed
+		current = equals
+	}
 	b.trackImbalanceLocked(current)
 
 	if len(current.peers) == 0 || !b.isDueLocked() {
@@ -35,7 +39,8 @@ func (b *balancer[T]) tickLocked() {
 
 	// A cheap key has at most short requests, which a move only delays. A costly key has long ones, such as WebSockets,
 	// which a move may disconnect. Those clients all reconnect at once, so fewer such keys move per tick.
-	cheap, costly := p.cheapestKeysLocked(b.maxOffersLocked(current))
+	mayMove := func(a *activation[T]) bool { return len(equals.peers) > 0 || !b.replica.listed.has(a.key) }
+	cheap, costly := p.cheapestKeysLocked(b.maxOffersLocked(current), mayMove)
 	costly = firstN(costly, current.cuttingPace())
 
 	for i, a := range slices.Concat(cheap, costly) {
@@ -55,6 +60,9 @@ func (b *balancer[T]) maxOffersLocked(current loads) int {
 // small imbalance justifies moving a cheap key, but only a large one justifies moving a costly key.
 func (b *balancer[T]) offerIfWorthMovingLocked(a *activation[T], isCheap bool) {
 	current := b.placer.loadsWithSuspectsLocked() // each offer changes them
+	if b.replica.listed.has(a.key) {
+		current = b.placer.preference.amongEqualsLocked(current)
+	}
 	if current.startsBalancing() || (isCheap && current.continuesBalancing()) {
 		b.placer.offerLocked(a, current.least().name, current.share())
 	}

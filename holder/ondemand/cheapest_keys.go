@@ -12,8 +12,8 @@ import (
 //	Free, Delays                      "cheap": the move at most delays requests
 //	Waits, CutsStreams, CutsRequests  "costly": the move may have to cut long requests or streams
 
-// cheapestKeysLocked chooses up to n keys to offer, the lowest cost first. It chooses none if n is 0 or less.
-func (p *placer[T]) cheapestKeysLocked(n int) (cheap, costly []*activation[T]) {
+// cheapestKeysLocked chooses up to n eligible keys to offer, the lowest cost first. It chooses none if n is 0 or less.
+func (p *placer[T]) cheapestKeysLocked(n int, eligible func(*activation[T]) bool) (cheap, costly []*activation[T]) {
 	r := p.replica
 	now := p.now()
 	found := candidates[T]{maxCost: keystate.CutsRequests}
@@ -23,7 +23,7 @@ func (p *placer[T]) cheapestKeysLocked(n int) (cheap, costly []*activation[T]) {
 		}
 		// In a drain, a key can wait long for its callers. A peer should use that time to prepare it.
 		needsSuccessor := r.draining() && a.life.Moving() && !a.offered
-		if !(a.movableLocked() || needsSuccessor) || p.offers.has(key) {
+		if !(a.movableLocked() || needsSuccessor) || p.offers.has(key) || !eligible(a) {
 			continue
 		}
 

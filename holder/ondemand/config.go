@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/base/failback"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -61,7 +62,12 @@ type Config[T any] struct {
 	// Keys lists up to 100,000 keys that are always active on some replica. The lists of replicas may
 	// differ, as in a deployment. The replica watches their common prefix, and retries a key whose
 	// Start or Work fails after a delay that doubles from a second to a TTL.
+	// The names are shared by the whole cluster, whatever the Service, so give them a prefix such as "mail/".
 	Keys []string
+	// Priority, from 0 to 100, attracts Keys: a replica hands them over to a peer with a higher priority that has been
+	// healthy for 10 s, even with NoBalance. It waits longer after a handover that has not lasted. Any replica can still
+	// take a free key; see the package comment. It must be 0 without Keys.
+	Priority int
 	// Holder configures the leases. Renewal must be automatic.
 	Holder holder.Config
 	// Prepare does slow work for a key that a peer has offered, such as filling a cache, while that peer still serves
@@ -130,6 +136,11 @@ func (c Config[T]) validate() error {
 	}
 	if len(c.Keys) > maxListedKeys {
 		invalid("keys", fmt.Sprintf("has %d keys", len(c.Keys)), fmt.Sprintf("at most %d keys", maxListedKeys))
+	}
+	if c.Priority < 0 || c.Priority > failback.MaxPriority {
+		invalid("priority", fmt.Sprintf("is %d", c.Priority), fmt.Sprintf("0 to %d", failback.MaxPriority))
+	} else if c.Priority > 0 && len(c.Keys) == 0 {
+		invalid("priority", fmt.Sprintf("is %d", c.Priority), "0 without Keys, because other keys are placed by count")
 	}
 
 	if _, ok := c.Holder.Attributes[AddressAttribute]; ok {

@@ -82,9 +82,10 @@ func (r *Replica[T]) setKeepLocked(keep func(*T) bool) {
 	}
 }
 
-// Drain hands each key to the replica with the fewest keys, or releases it if no replica takes it. A key is
-// served until it moves, and callers that outlast [Config.DrainTimeout] are canceled. Drain returns when all
-// keys are released. If ctx ends first, it returns the cause, and draining continues.
+// Drain hands each key to the replica with the fewest keys, or releases it if no replica takes it. For a listed key, the
+// highest [Config.Priority] comes first. A key is served until it moves, and callers that outlast
+// [Config.DrainTimeout] are canceled. Drain returns when all keys are released.
+// If ctx ends first, it returns the cause, and draining continues.
 //
 // [Replica.Resolve] keeps working, so that requests that still arrive do not fail. From now on, it starts a free key
 // here only if no other replica takes it, and gives the key up again after serving the callers that were waiting.
@@ -159,10 +160,9 @@ func (p *placer[T]) drainNextKeysLocked() {
 	}
 
 	// Moving a cheap key only delays its requests, whereas moving a costly one may cut them.
-	cheap, costly := p.cheapestKeysLocked(drainWindow - inTransit)
+	cheap, costly := p.cheapestKeysLocked(drainWindow-inTransit, func(*activation[T]) bool { return true })
 	for _, a := range slices.Concat(cheap, costly) {
-		emptiestPeer := p.loadsLocked().least().name
-		p.offerLocked(a, emptiestPeer, noLimit) // the peer accepts however many keys it has
+		p.offerLocked(a, p.preference.successorLocked(a.key), noLimit) // the peer accepts however many keys it has
 	}
 }
 

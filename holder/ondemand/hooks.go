@@ -86,12 +86,14 @@ func (a *activation[T]) failWork(err error) {
 	a.recordFailureLocked()
 	if a.ranOnPeer { // the key has worked elsewhere, so this replica is probably at fault
 		r.placer.hookFailures.backOff(r.placer.now())
+		r.placer.preference.failLocked(a.key, 0)
 	}
 }
 
 // recordSuccessLocked forgets earlier failures, because the key has proved to run on this replica.
 func (a *activation[T]) recordSuccessLocked() {
 	a.replica.placer.hookFailures = failureRecord{}
+	a.replica.placer.preference.succeedLocked()
 	a.replica.listed.succeedLocked(a.key)
 }
 

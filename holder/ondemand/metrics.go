@@ -8,6 +8,7 @@ type Reason string
 // The reasons.
 const (
 	ReasonBalance    Reason = "balance"    // the replica had more than its share
+	ReasonPriority   Reason = "priority"   // a peer has a higher [Config.Priority]
 	ReasonDrain      Reason = "drain"      // see [Replica.Drain]
 	ReasonEvacuation Reason = "evacuation" // see [ModeEvacuating]
 	ReasonRejected   Reason = "rejected"   // the key stayed provisional, or [Config.Work] returned [ErrRefused]
@@ -20,6 +21,7 @@ const (
 func newMoves() map[Reason]uint64 {
 	return map[Reason]uint64{
 		ReasonBalance:    0,
+		ReasonPriority:   0,
 		ReasonDrain:      0,
 		ReasonEvacuation: 0,
 		ReasonRejected:   0,

@@ -126,7 +126,7 @@ func (p *placer[T]) beginMoveLocked(a *activation[T]) {
 		a.moveLocked(ReasonEvacuation, r.evacuationMove())
 		return
 	}
-	a.moveLocked(ReasonBalance, keystate.Move{Deadline: p.now() + r.config.DrainTimeout})
+	a.moveLocked(p.preference.reasonLocked(a.key), keystate.Move{Deadline: p.now() + r.config.DrainTimeout})
 }
 
 // dropOfferLocked closes an offer that the peer has not taken up, and decides what becomes of its key.

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/group"
+	"github.com/leasenode/leasenode/internal/base/failback"
 )
 
 // This file has the loop that spreads a service's keys evenly over its replicas. There is no coordinator. Each replica
@@ -32,6 +33,7 @@ type placer[T any] struct {
 	offers       offerBook[T]  // the offers that this replica has made
 	adopter      adopter[T]    // takes keys from peers
 	balancer     balancer[T]   // decides when to give keys away
+	preference   preference[T] // gives listed keys to peers with a higher priority
 }
 
 func newPlacer[T any](r *Replica[T]) *placer[T] {
@@ -40,6 +42,8 @@ func newPlacer[T any](r *Replica[T]) *placer[T] {
 	p.adopter = adopter[T]{replica: r, placer: p, adoptions: map[string]adoption{}}
 	p.adopter.preparing = map[string]time.Duration{}
 	p.balancer = balancer[T]{replica: r, placer: p}
+	p.preference = preference[T]{replica: r, placer: p, given: map[string]givenKey{}}
+	p.preference.announced = map[failback.Candidate]bool{}
 	p.group = group.New(group.Config{
 		Store:   r.store,
 		Prefix:  MemberPrefix + r.config.Service + "/",
@@ -96,6 +100,7 @@ func (p *placer[T]) tickLocked(ctx context.Context, probes *sync.WaitGroup) {
 	if p.replica.draining() {
 		p.drainBusyKeysLocked() // begins to move the keys that have long requests
 	} else {
+		p.preference.tickLocked()
 		p.balancer.tickLocked() // offers keys to peers that have fewer
 	}
 	p.publishIfChangedLocked()
@@ -105,7 +110,8 @@ func (p *placer[T]) tickLocked(ctx context.Context, probes *sync.WaitGroup) {
 func (p *placer[T]) publishIfChangedLocked() {
 	published := p.group.Published()
 	current := p.reportLocked()
-	statusChanged := published.Accepting != current.Accepting || published.Suspect != current.Suspect
+	statusChanged := published.Accepting != current.Accepting || published.Suspect != current.Suspect ||
+		published.Failing != current.Failing
 	if statusChanged || isKeyCountStale(published.Keys, current.Keys) {
 		p.group.Publish()
 	}
@@ -134,6 +140,8 @@ func (p *placer[T]) reportLocked() group.Report {
 		Keys:      p.keyCountLocked(),
 		Accepting: p.acceptingLocked(),
 		Draining:  p.replica.draining(),
+		Priority:  p.replica.config.Priority,
+		Failing:   p.preference.isFailingLocked(),
 		Status:    p.replica.status,
 		Suspect:   p.hookFailures.suspect(), // keys keep failing on this replica
 	}

@@ -57,6 +57,9 @@ type Report struct {
 	Suspect bool `json:"suspect,omitempty"`
 	// Draining means that the member is about to leave, so its address may stop responding.
 	Draining bool `json:"draining,omitempty"`
+	// Priority makes members with a lower one give their listed keys to this one, unless it is Failing.
+	Priority int  `json:"priority,omitempty"`
+	Failing  bool `json:"failing,omitempty"`
 	// Status is defined by the member's program.
 	Status string `json:"status,omitempty"`
 }

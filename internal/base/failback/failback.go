@@ -28,6 +28,8 @@ const (
 	// costFactor lets the wait grow beyond Lasting if failures are slow. A candidate that hangs for a minute whenever it
 	// leads then costs about 1% of its first day.
 	costFactor = 200
+	// maxExcuses is how many orderly restarts in a row, each within Lasting, are not yet a restart loop.
+	maxExcuses = 10
 )
 
 // Candidate is a peer that is fit to lead, and has a higher priority than the caller.
@@ -63,6 +65,7 @@ type record struct {
 	// unjudged means that no candidate with this priority has appeared since handedOverAt.
 	unjudged     bool
 	handedOverAt time.Duration
+	excuses      int // since wait was last reset
 }
 
 // Observe takes all candidates, or none while the caller does not lead. It returns a plan for each, the highest priority
@@ -112,11 +115,22 @@ func (t *Tracker) HandOver(now time.Duration, c Candidate) {
 	r.handedOverAt = now
 }
 
+// Excuse records that c is shutting down in good order, so the end of the latest handover to it does not lengthen its
+// wait. Call it before c is a candidate again. Repeated calls count once.
+func (t *Tracker) Excuse(now time.Duration, c Candidate) {
+	if r := t.recordOf(c); r.unjudged && now-r.handedOverAt < Lasting && r.excuses < maxExcuses {
+		r.unjudged = false
+		r.excuses++
+	}
+}
+
 // Interrupt starts the wait of c again, as if a call of [Tracker.Observe] had omitted it.
 func (t *Tracker) Interrupt(c Candidate) { delete(t.plans, c) }
 
 // recordOf accepts any priority, because peers report it.
-func (t *Tracker) recordOf(c Candidate) *record { return &t.records[min(max(c.Priority, 0), MaxPriority)] }
+func (t *Tracker) recordOf(c Candidate) *record {
+	return &t.records[min(max(c.Priority, 0), MaxPriority)]
+}
 
 // judge returns the wait of a candidate that has appeared. The latest handover has lasted until now at most.
 func (r *record) judge(now time.Duration) time.Duration {
@@ -125,7 +139,7 @@ func (r *record) judge(now time.Duration) time.Duration {
 	case r.unjudged && lasted < Lasting:
 		r.wait = min(2*max(r.wait, MinWait), max(Lasting, costFactor*lasted), MaxWait)
 	case r.unjudged, lasted >= r.wait+MaxWait: // the handover has lasted, or its failure is long past
-		r.wait = 0
+		r.wait, r.excuses = 0, 0
 	}
 	r.unjudged = false
 	return max(r.wait, MinWait)

@@ -1,0 +1,195 @@
+package ondemand
+
+import (
+	"math"
+	"slices"
+	"time"
+
+	"github.com/leasenode/leasenode/internal/base/failback"
+)
+
+// This file moves listed keys to peers with a higher [Config.Priority], by ordinary offers. A free key is taken as
+// without priorities, so a takeover never waits for a preferred replica.
+//
+// Both sides limit what a broken preferred replica costs. The owner waits longer after each handover that has not
+// lasted; see package failback. But only the preferred replica knows how long its start has hung, so it also reports
+// itself as failing, for failureCost times that long.
+const (
+	failureCost = 100
+	minFailing  = 5 * time.Second
+	maxFailing  = 24 * time.Hour
+)
+
+// anyShare is the Limit of an offer that the peer should accept however many keys it has, unless it is busy.
+const anyShare = math.MaxInt32
+
+// preference is a replica's state for priorities. The replica's mutex guards it.
+type preference[T any] struct {
+	replica *Replica[T]
+	placer  *placer[T]
+	tracker failback.Tracker
+	// announced has the candidates to which a handover has begun, and given the keys that they were offered.
+	announced    map[failback.Candidate]bool
+	given        map[string]givenKey
+	failingUntil time.Duration
+}
+
+type givenKey struct {
+	to    failback.Candidate
+	epoch uint64 // this replica's, at the offer
+}
+
+func candidateOf(p *peer) failback.Candidate {
+	return failback.Candidate{Name: p.Name, Priority: p.Priority}
+}
+
+// isFailingLocked reports whether peers should disregard this replica's priority.
+func (f *preference[T]) isFailingLocked() bool {
+	config := &f.replica.config
+	return config.Priority > 0 && (f.placer.now() < f.failingUntil || config.Lifetime.Err() != nil)
+}
+
+// failLocked records that a key has failed here after it has worked on a peer, and was unavailable for outage.
+func (f *preference[T]) failLocked(key string, outage time.Duration) {
+	r := f.replica
+	if r.config.Priority == 0 || !r.listed.has(key) {
+		return
+	}
+	pause := max(minFailing, failureCost*min(outage, maxFailing/failureCost))
+	if !f.isFailingLocked() {
+		r.log.Warn("suspending this replica's priority, because a key has failed after a handover; a restart ends that",
+			"key", key, "wait", pause.Round(time.Second), "until", wallTimeAfter(pause))
+	}
+	f.failingUntil = max(f.failingUntil, f.placer.now()+pause)
+}
+
+func (f *preference[T]) succeedLocked() { f.failingUntil = 0 }
+
+// wallTimeAfter is only for the log.
+func wallTimeAfter(d time.Duration) string { return time.Now().Add(d).Format(time.RFC3339) }
+
+// tickLocked offers the listed keys that should move in one placeInterval.
+func (f *preference[T]) tickLocked() {
+	now := f.placer.now()
+	var due []failback.Candidate
+	plans := f.tracker.Observe(now, f.candidatesLocked())
+	for _, plan := range plans {
+		if plan.New {
+			delete(f.announced, plan.Candidate)
+			f.logPlanLocked(plan)
+		}
+		if now >= plan.DueAt {
+			due = append(due, plan.Candidate)
+		}
+	}
+	if len(due) == 0 {
+		clear(f.announced)
+		clear(f.given)
+		return
+	}
+	f.offerLocked(due)
+}
+
+// candidatesLocked returns the peers that should have this replica's listed keys. It also excuses those that leave in
+// good order, so that a deployment does not count as a failure.
+func (f *preference[T]) candidatesLocked() (candidates []failback.Candidate) {
+	r, now := f.replica, f.placer.now()
+	gives := r.listed.reservedCount > 0 && r.keys.running() > 0 && (r.mode == ModeNormal || r.mode == ModeOffloading)
+	for _, to := range f.placer.peers {
+		switch {
+		case to.Priority <= r.config.Priority || to.Failing:
+		case to.Draining:
+			f.tracker.Excuse(now, candidateOf(to))
+		case gives && to.Accepting && to.isUsable(r.mode) && now >= to.ignoredUntil:
+			candidates = append(candidates, candidateOf(to))
+		}
+	}
+	return candidates
+}
+
+func (f *preference[T]) logPlanLocked(plan failback.Plan) {
+	if plan.Delayed {
+		wait := plan.DueAt - f.placer.now()
+		f.replica.log.Info("delaying the handover to a replica with a higher priority, because the last one did not last",
+			"to", f.placer.peers[plan.Name].Owner, "priority", plan.Priority,
+			"wait", wait.Round(time.Second), "until", wallTimeAfter(wait))
+	}
+}
+
+// offerLocked offers listed keys to the best of the peers that are due, at the pace of balancing.
+func (f *preference[T]) offerLocked(due []failback.Candidate) {
+	p := f.placer
+	current := p.loadsLocked()
+	isListed := func(a *activation[T]) bool { return f.replica.listed.has(a.key) }
+	cheap, costly := p.cheapestKeysLocked(p.balancer.maxOffersLocked(current), isListed)
+	for _, a := range slices.Concat(cheap, firstN(costly, current.cuttingPace())) {
+		if last, ok := f.given[a.key]; ok && last.epoch != a.lease.Epoch() { // the key has come back
+			f.tracker.Interrupt(last.to)
+			delete(f.given, a.key)
+			return
+		}
+		trusted, suspect := p.peers.available(p.now(), f.replica.mode)
+		takers := slices.DeleteFunc(append(trusted, suspect...), func(to load) bool {
+			return !slices.Contains(due, candidateOf(p.peers[to.name]))
+		})
+		if len(takers) == 0 {
+			return
+		}
+		f.handOverLocked(a, p.peers[p.peers.mostPreferred(takers).least().name])
+	}
+}
+
+func (f *preference[T]) handOverLocked(a *activation[T], to *peer) {
+	c := candidateOf(to)
+	if !f.announced[c] {
+		f.announced[c] = true
+		f.replica.log.Info("handing over to a replica with a higher priority", "to", to.Owner, "priority", to.Priority)
+	}
+	f.given[a.key] = givenKey{to: c, epoch: a.lease.Epoch()}
+	f.tracker.HandOver(f.placer.now(), c)
+	f.placer.offerLocked(a, to.Name, anyShare)
+}
+
+// reasonLocked returns why a key moves from a replica that could keep it.
+func (f *preference[T]) reasonLocked(key string) Reason {
+	o := f.placer.offers.byKey[key]
+	if o != nil && f.replica.listed.has(key) && o.to.Priority > f.replica.config.Priority {
+		return ReasonPriority
+	}
+	return ReasonBalance
+}
+
+// successorLocked returns the peer that gets key in a drain or an evacuation. There must be an available peer.
+func (f *preference[T]) successorLocked(key string) string {
+	current := f.placer.loadsLocked()
+	if f.replica.listed.has(key) {
+		current = f.placer.peers.mostPreferred(current.peers)
+	}
+	return current.least().name
+}
+
+// amongEqualsLocked reduces l to the peers with which this replica balances its listed keys. A lower priority would give
+// them back, and a higher one has to wait until it is due.
+func (f *preference[T]) amongEqualsLocked(l loads) loads {
+	if f.replica.mode == ModeNormal {
+		l.peers = slices.DeleteFunc(slices.Clone(l.peers), func(to load) bool {
+			return f.placer.peers[to.name].Priority != f.replica.config.Priority
+		})
+	}
+	return l
+}
+
+// mostPreferred returns those of choices that have the highest priority. A failing peer comes last.
+func (ps peers) mostPreferred(choices []load) loads {
+	rank := func(l load) int {
+		if ps[l.name].Failing {
+			return -1
+		}
+		return ps[l.name].Priority
+	}
+	highest := math.MinInt
+	for _, l := range choices {
+		highest = max(highest, rank(l))
+	}
+	return loads{peers: slices.DeleteFunc(choices, func(l load) bool { return rank(l) < highest })}
+}
