@@ -17,6 +17,7 @@ const (
 	featureChurn      feature = "batch-retire" // many keys are created and deleted
 	featureElect      feature = "holder-run"   // some holders use Holder.Run
 	featureIdle       feature = "idle-retire"  // the final checks test the deletion of unused keys
+	featurePriorities feature = "priorities"   // leaders hand over to nodes with a higher priority
 	featureQueue      feature = "queue"        // clients wait in line for a key
 	featureReads      feature = "paged-reads"  // clients read results of several pages
 	featureSessions   feature = "many-keys"    // holders have several keys in one session
@@ -65,6 +66,7 @@ func drawProfile(seed uint64) profile {
 	}
 	p.features = append(p.features, subset(random, 0.6, featureSessions)...)
 	maps.Copy(p.failpoints, drawSyncFailpoints(random))
+	p.features = append(p.features, subset(random, 0.3, featurePriorities)...)
 
 	switch kindOfSeed(seed) {
 	case graySeed: // some failpoints restart a node, which erases what its failure detector has learned
@@ -73,7 +75,7 @@ func drawProfile(seed uint64) profile {
 		p.failpoints = nil
 		p.keyQuota = 0
 		p.sessions = sessionPolicy{}
-		p.features = slices.DeleteFunc(p.features, func(f feature) bool { return f == featureSettings })
+		p.features = slices.DeleteFunc(p.features, func(f feature) bool { return f == featureSettings || f == featurePriorities })
 	}
 	return p
 }
@@ -82,11 +84,19 @@ const maxKeyPadding = 200
 
 func (p profile) has(f feature) bool { return slices.Contains(p.features, f) }
 
+// drawPriority returns the priority of node i. Few values are used, so that some nodes have the same.
+func drawPriority(seed uint64, i int) int {
+	if !drawProfile(seed).has(featurePriorities) {
+		return 0
+	}
+	return oneOf(newRandom(seed, "priority of "+nodeName(i)), 0, 1, 2, 100)
+}
+
 // Describe returns what a seed enables, and the limits of its nodes.
 func Describe(seed uint64, nodes int) string {
 	text := fmt.Sprintf("%+v\n", drawProfile(seed))
 	for i := range nodes {
-		text += fmt.Sprintf("%s: %+v\n", nodeName(i), drawLimits(seed, i))
+		text += fmt.Sprintf("%s: priority %d, %+v\n", nodeName(i), drawPriority(seed, i), drawLimits(seed, i))
 	}
 	return text
 }

@@ -58,6 +58,9 @@ func Run(o Options) (history.Run, error) {
 		return history.Run{}, err
 	}
 
+	for i, m := range r.cluster.machines {
+		m.config.Priority = drawPriority(s.Seed, i)
+	}
 	// In half of the seeds, one node changes its peer address at each restart. It is never more than
 	// one, because nodes that all move at once cannot find each other.
 	if mover := newRandom(s.Seed, "mover").IntN(2 * s.Nodes); mover < s.Nodes {
