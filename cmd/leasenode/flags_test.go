@@ -168,7 +168,7 @@ func TestHelpNamesEnvironment(t *testing.T) {
 			"allow-unauthenticated", "allowed-hosts", "api-addr", "api-listen", "calls-mib", "client-connections", "cluster", "data-dir",
 			"dial", "election-timeout", "hold-version", "id", "join", "log-format", "log-level",
 			"log-tail-mib", "max-keys", "metrics-addr", "otlp-endpoint", "peer-addr", "peer-listen",
-			"peer-tls-ca", "peer-tls-cert", "peer-tls-key", "peer-tls-mode", "policy", "snapshot-mib",
+			"peer-tls-ca", "peer-tls-cert", "peer-tls-key", "peer-tls-mode", "policy", "priority", "snapshot-mib",
 			"web-origin",
 		},
 	}

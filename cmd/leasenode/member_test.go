@@ -130,3 +130,24 @@ func TestMemberChangeSucceedsIfListingFails(t *testing.T) {
 	assert.Equal(t, `{"members":null,"pending":null}`, strings.Join(strings.Fields(got.stdout), ""), "JSON")
 	assert.Equal(t, exitUnavailable, silent.run("member", "list").code, "list")
 }
+
+func TestMemberPriorities(t *testing.T) {
+	status := twoOfThree()
+	status.Leader = "n1"
+	run := func(args ...string) outcome { return invocation{cluster: fakeCluster{status: status}}.run(args...) }
+	assert.NotContains(t, run("status").stdout, "PRIORITY")
+	assert.NotContains(t, run("status", "-o", "json").stdout, "priority")
+	assert.Empty(t, run("member", "transfer", "n2").stderr)
+
+	status.Members[0].Priority = 7
+	status.Pending = []client.Member{{ID: "n5", PeerAddr: "h5:2", APIAddr: "h5:1"}}
+	for _, got := range []outcome{run("status"), run("member", "list")} {
+		assert.Regexp(t, `PRIORITY\nn1 .* 7\nn2 .* 0\nn3 .* -\nn5 .* -\n`, got.stdout)
+	}
+	assert.Regexp(t, `"priority": ?7`, run("status", "-o", "json").stdout)
+
+	got := run("member", "transfer", "n2")
+	assert.Equal(t, exitOK, got.code)
+	assert.Contains(t, got.stderr, "this transfer will be undone: n1 has priority 7 and n2 has 0")
+	assert.Empty(t, run("member", "transfer", "n1").stderr)
+}

@@ -27,6 +27,12 @@ func TestGoldenReport(t *testing.T) {
 	require.Equal(t, want, <-reports)
 }
 
+func TestGoldenReportWithPriority(t *testing.T) {
+	wire, err := json.Marshal(Report{Term: 1, Priority: 2})
+	require.NoError(t, err)
+	require.JSONEq(t, `{"term":1,"priority":2}`, string(wire))
+}
+
 type recordedConn struct {
 	net.Conn
 	wire io.Reader
