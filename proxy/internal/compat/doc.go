@@ -13,4 +13,6 @@
 //
 // TestLeader runs Gitea, Django and Node-RED with --key main, by the commands of docs/guides/proxy.md
 // and docs/guides/compatibility.md. The scripts in testdata/leaders install them and set up their timers.
+//
+// TestPrioritiesGuide runs the commands of docs/guides/priorities.md. It is part of the ordinary slow tests.
 package compat

@@ -40,7 +40,10 @@ func newOperator(t *testing.T, page string) *operator {
 	t.Parallel()
 	text, err := os.ReadFile(page)
 	require.NoError(t, err)
-	o := &operator{t: t, dir: t.TempDir(), commands: map[string]string{}, unused: map[string]string{}}
+	var binaries proctest.Binaries
+	t.Cleanup(func() { assert.NoError(t, binaries.Remove()) })
+	binary := binaries.Leasenode(t)
+	o := operatorWith(t, binary)
 	for section := range strings.SplitSeq(string(text), "\n## ") {
 		heading, _, _ := strings.Cut(section, "\n")
 		for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(section, -1) {
@@ -49,13 +52,14 @@ func newOperator(t *testing.T, page string) *operator {
 		}
 	}
 	t.Cleanup(func() { assert.True(t, t.Failed() || len(o.unused) == 0, "not run: %v", o.unused) })
-
-	var binaries proctest.Binaries
-	t.Cleanup(func() { assert.NoError(t, binaries.Remove()) })
-	binary := binaries.Leasenode(t)
-	o.env = append(os.Environ(), "PATH="+filepath.Dir(binary)+string(os.PathListSeparator)+os.Getenv("PATH"))
 	o.useCluster(clustertest.Start(t, binary, 1))
 	return o
+}
+
+// operatorWith returns an operator that has binary in its PATH, but no page and no cluster yet.
+func operatorWith(t *testing.T, binary string) *operator {
+	env := append(os.Environ(), "PATH="+filepath.Dir(binary)+string(os.PathListSeparator)+os.Getenv("PATH"))
+	return &operator{t: t, dir: t.TempDir(), env: env, commands: map[string]string{}, unused: map[string]string{}}
 }
 
 func (o *operator) useCluster(c *clustertest.Cluster) {
