@@ -35,6 +35,9 @@ const (
 // mixedApp makes the kinds of write that the examples do not.
 const mixedApp = "jepsen-like/internal/sqlitetest/testdata/mixed.py"
 
+// leaderApp runs as one leader, on replicas with different priorities.
+const leaderApp = "jepsen-like/internal/sqlitetest/testdata/leader.py"
+
 // The applications must lose no data, on either store. To show that the harness would notice a loss,
 // the test first runs the controls: proxies that were built without one safety rule, and must fail.
 func TestSQLiteChaos(t *testing.T) {
@@ -80,6 +83,10 @@ func TestSQLiteChaos(t *testing.T) {
 	for seed := *first; seed < *first+*seeds; seed++ {
 		for name, application := range applications {
 			for store, c := range covered {
+				if name == "python" && store == "s3" && seed%2 == 1 { // the two take turns, to add no time
+					t.Run(fmt.Sprintf("priorities-%s-%d", store, seed), func(t *testing.T) { h.runPriorities(t, proxy, seed) })
+					continue
+				}
 				t.Run(fmt.Sprintf("%s-%s-%d", name, store, seed), func(t *testing.T) {
 					t.Parallel()
 					result := h.run(t, trial{
@@ -133,23 +140,46 @@ func (h harness) run(t *testing.T, tr trial) outcome {
 		// Each fault runs once, and brings its own burst of writes. With little other load, trials can share a CPU.
 		"--time", "1s", "--pause", "2s", "--keys", "6", "--clients", "0",
 		"--nodes", "1", // no fault here affects a node
-		"--", tr.proxy, "proxy", "--service", "notes", "--key", "/tenants/{key}/", "--sqlite", location,
-		"--sqlite-retention", "3s", // so that garbage is deleted during the run
-		"--log-level", "debug", "--log-format", "text",
+		"--",
 	}
-	if tr.proxy != h.leasenode { // with low thresholds, tenants also fall asleep before all their garbage is due
-		args = append(args, "--idle-timeout", "2s")
-	}
-	if slices.Contains(tr.application, mixedApp) { // only a start callback can choose the page size
-		args = append(args, "--callback", "/events")
-	}
-	cmd := exec.CommandContext(t.Context(), h.path, slices.Concat(args, []string{"--"}, tr.application)...)
+	cmd := exec.CommandContext(t.Context(), h.path, slices.Concat(args, h.replicaCommand(tr, location))...)
 	cmd.Dir = root
 	cmd.Env = append(cmd.Environ(), h.s3.Env(h.s3.URL)...)
 	output, err := cmd.CombinedOutput()
 	require.NotNil(t, cmd.ProcessState, "start the harness: %v", err)
 	t.Logf("%s", output)
 	return outcome{code: cmd.ProcessState.ExitCode(), output: string(output), dir: dir}
+}
+
+// runPriorities adds nothing to the coverage, because a single leader does not use all the mechanisms of tenants.
+func (h harness) runPriorities(t *testing.T, proxy string, seed int) {
+	t.Parallel()
+	result := h.run(t, trial{proxy: proxy, application: []string{"python3", leaderApp}, store: "s3", faults: "owner", seed: seed})
+	require.Equal(t, exitPass, result.code, "exit code of the harness")
+	handedOver := strings.Contains(replicaLogs(t, result.dir), "handing over to a replica with a higher priority")
+	require.True(t, handedOver, "no leader has handed over to a higher priority")
+}
+
+// replicaCommand returns the command of a trial's replicas, which keep their databases at location.
+func (h harness) replicaCommand(tr trial, location string) []string {
+	proxy := []string{
+		tr.proxy, "proxy", "--service", "notes", "--sqlite", location,
+		"--sqlite-retention", "3s", // so that garbage is deleted during the run
+		"--log-level", "debug", "--log-format", "text",
+	}
+	if slices.Contains(tr.application, leaderApp) {
+		// The replicas h1 to h5 get the priorities 1 to 5, so the spares take the lead when they join.
+		withPriority := []string{"sh", "-c", `export LEASENODE_PRIORITY="${LEASENODE_HOLDER#h}"; exec "$@"`, "sh"}
+		return slices.Concat(withPriority, proxy, []string{"--key", "main", "--"}, tr.application)
+	}
+	proxy = append(proxy, "--key", "/tenants/{key}/")
+	if tr.proxy != h.leasenode { // with low thresholds, tenants also fall asleep before all their garbage is due
+		proxy = append(proxy, "--idle-timeout", "2s")
+	}
+	if slices.Contains(tr.application, mixedApp) { // only a start callback can choose the page size
+		proxy = append(proxy, "--callback", "/events")
+	}
+	return slices.Concat(proxy, []string{"--"}, tr.application)
 }
 
 // replicaLogs returns the logs of a trial's replicas.

@@ -4,4 +4,6 @@
 // The Node.js and Python examples, and testdata/mixed.py, must pass on a directory and on SeaweedFS. Each control
 // is a proxy without one safety rule, and must lose data: that shows that the faults reach the rule. Both are built
 // with low thresholds, so that small databases are merged, cached and cleaned up too.
+//
+// testdata/leader.py runs with --key main and priorities, so that failbacks coincide with the faults.
 package sqlitetest

@@ -16,6 +16,7 @@ import (
 // lowThresholds returns the edits for the proxy under test, and for the controls.
 func lowThresholds() []mutants.Edit {
 	const compaction = "internal/catalog/compaction.go"
+	const failback = "internal/base/failback/failback.go"
 	lower := func(file, name, from, to string) mutants.Edit {
 		return mutants.Edit{File: tenantdb + file, Old: name + " = " + from + "\n", New: name + " = " + to + "\n"}
 	}
@@ -40,6 +41,9 @@ func lowThresholds() []mutants.Edit {
 		// Each cleanup lists every tenant, which is expensive for SeaweedFS.
 		lower("cleanup.go", "cleanupInterval", "24 * time.Hour", "10 * time.Second"),
 		{File: tenantdb + "cleanup.go", Old: "10*time.Minute + ", New: ""},
+		// A leader hands over to a higher priority during the faults, however often that has failed.
+		{File: failback, Old: "MinWait = 10 * time.Second\n", New: "MinWait = time.Second\n"},
+		{File: failback, Old: "MaxWait = 4 * time.Hour\n", New: "MaxWait = 2 * time.Second\n"},
 
 		// These two only log what a released proxy does not.
 		{
