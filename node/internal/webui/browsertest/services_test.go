@@ -88,10 +88,10 @@ func TestServicesViewShowsFailingAndGoneReplicas(t *testing.T) {
 		Key:        "replicas/notes/web-1",
 		Owner:      "web-1",
 		TTL:        time.Hour,
-		Attributes: map[string]string{"report": `{"accepting": true, "suspect": true}`},
+		Attributes: map[string]string{"report": `{"accepting": true, "suspect": true, "priority": 2, "failing": true}`},
 	})
 	p := open(t, c.urls[0]+"#/services", desktop())
-	p.awaitText(degradedRows, "web-1\n0\nfailing to start tenants")
+	p.awaitText(degradedRows, "web-1\n0\nfailing to start tenants, priority 2 suspended")
 
 	c.release(membership)
 	p.awaitText(degradedRows, "web-1\n0\ngone")

@@ -17,8 +17,10 @@ export function memberPrefix(keyPrefix) {
 }
 
 /**
- * Returns {id, service, owner, address, tenants, state} for each replica, ordered by service and
- * owner. members and leases are rows of Leases: those under memberPrefix, and those to count.
+ * Returns {id, service, owner, address, tenants, state, priority} for each replica, ordered by
+ * service and owner.
+ *
+ * members and leases are rows of Leases: those under memberPrefix, and those to count.
  */
 export function replicasOf(members, leases) {
   const tenants = countTenantsByOwner(leases);
@@ -33,6 +35,7 @@ export function replicasOf(members, leases) {
       address: typeof report.address === 'string' ? report.address : '',
       tenants: tenants.get(member.owner) ?? 0,
       state: stateOf(member, report),
+      priority: priorityOf(report),
     });
   }
   return replicas.sort(
@@ -58,6 +61,12 @@ function reportOf(member) {
   } catch {
     return null;
   }
+}
+
+/** Describes a replica's priority, or returns '' if it has none. */
+function priorityOf({ priority, failing }) {
+  if (!Number.isInteger(priority) || priority === 0) return '';
+  return failing ? `priority ${priority} suspended` : `priority ${priority}`;
 }
 
 /** Returns what /readyz of a proxy says. Other programs have no status, or one of their own. */

@@ -35,7 +35,7 @@ export class ServicesView {
       { name: 'key', title: 'Service', ...nameCell((row) => row.service) },
       { name: 'owner', title: 'Replica', ...nameCell((row) => row.owner) },
       { name: 'number', title: 'Tenants', ...textCell((row) => count(row.tenants)) },
-      { name: 'state', title: 'State', ...textCell((row) => row.state) },
+      { name: 'state', title: 'State', ...textCell(stateText) },
       { name: 'address', title: 'Address', ...textCell((row) => row.address) },
     ],
   });
@@ -104,6 +104,10 @@ export class ServicesView {
  */
 function matches({ service, owner, address }, find) {
   return `${service}\nowner:${owner}\n${address}`.toLowerCase().includes(find.toLowerCase());
+}
+
+function stateText({ state, priority }) {
+  return priority ? `${state}, ${priority}` : state;
 }
 
 function summaryOf(replicas, leases) {
