@@ -48,6 +48,8 @@ type seededRun struct {
 	live [3]atomic.Pointer[notesReplica]
 	// readOnly counts the faults that want the clients to stop writing.
 	readOnly atomic.Int64
+	// launching guards config.Priority.
+	launching sync.Mutex
 }
 
 func pick[T any](random *rand.Rand, from []T) T { return from[random.IntN(len(from))] }
@@ -75,7 +77,8 @@ func (s *seededRun) run() {
 	s.config.SQLiteTimeout = pick(random, []time.Duration{2 * time.Second, s.config.SQLiteTimeout})
 	s.config.ShutdownDelay = time.Second
 	for i := range s.live {
-		s.live[i].Store(s.start())
+		s.live[i].Store(s.launchInPlace(i))
+		s.await("a replica is ready", s.live[i].Load().ready)
 	}
 
 	var clients, nemeses sync.WaitGroup
@@ -100,6 +103,16 @@ func (s *seededRun) run() {
 		s.await("a write is acknowledged: "+string(style), func() bool { return s.acknowledged(style) > 0 })
 		s.Logf("%d %s writes are acknowledged", s.acknowledged(style), style)
 	}
+}
+
+// launchInPlace launches the replica for s.live[i]. In every other run with a leader, i is its priority.
+func (s *seededRun) launchInPlace(i int) *notesReplica {
+	s.launching.Lock()
+	defer s.launching.Unlock()
+	if s.seed%6 == 2 {
+		s.config.Priority = i
+	}
+	return s.launch()
 }
 
 func (s *seededRun) acknowledged(style style) (writes int) {
@@ -274,7 +287,7 @@ func replacing(end func(*notesReplica)) func(nemesis, *notesReplica, string) boo
 		time.Sleep(upTo(n.random, n.config.TTL))
 		for i := range n.live {
 			if n.live[i].Load() == r {
-				n.live[i].Store(n.launch())
+				n.live[i].Store(n.launchInPlace(i))
 			}
 		}
 		return wasRunning

@@ -19,6 +19,8 @@ type activation[T any] struct {
 	key     string
 	lease   *holder.Lease // set before the start hook
 	state   T
+	// wastedStart is how long a failed start has taken, unless a fence has interrupted it.
+	wastedStart time.Duration
 
 	untilStop    context.Context // ends when the key begins to stop
 	markStopping context.CancelFunc
@@ -142,6 +144,9 @@ func (a *activation[T]) start(l *holder.Lease) error {
 	err := a.callWithTimeout(ctx, "start", r.config.Start)
 	a.idle.startTook = r.clock.Monotonic() - began
 	if err != nil {
+		if l.Held() {
+			a.wastedStart = a.idle.startTook
+		}
 		a.release()
 		a.recordStartFailure(err)
 	}

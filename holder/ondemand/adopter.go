@@ -190,7 +190,7 @@ func (ad *adopter[T]) adoptOffer(ctx context.Context, m group.Message, a *activa
 	if err != nil {
 		ad.abortLocked(a)
 		ad.blameSelfLocked(m.Key)
-		ad.placer.preference.failLocked(m.Key, a.idle.startTook)
+		ad.placer.preference.failLocked(m.Key, a.wastedStart)
 		return
 	}
 	a.ranOnPeer = true

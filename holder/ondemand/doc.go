@@ -73,6 +73,15 @@
 //
 // Keys with several long callers at once move last, because they are the most likely to have a caller cut.
 //
+// # Priorities
+//
+// Listed keys are balanced only among the replicas with the same [Config.Priority]. They move to a higher priority once
+// that has been healthy for 10 s, and a drain gives them to the highest. A free key starts as without priorities, so a
+// takeover never waits for a preferred replica.
+//
+// A handover that lasts less than 16 min doubles the owner's next wait, unless the peer has shut down in good order. See
+// also [Replica.SuspendPriority].
+//
 // # Guarantees
 //
 // At most one replica owns a key, because each key is an ordinary lease; see package holder.

@@ -27,6 +27,8 @@ type drainPlan[T any] struct {
 	// here during the drain, because it has requests and no peer takes it. With deadline, a key that starts 14 s into a
 	// drain of 15 s would leave its requests only 1 s.
 	lateKeyTimeout time.Duration
+	// orderly means that the drain began before the end of [Config.Lifetime].
+	orderly bool
 
 	// The remaining fields are for a drain in two steps, [Replica.HandOver] and [Replica.Cut]; see drain_cut.go.
 
@@ -62,6 +64,7 @@ func (r *Replica[T]) ensureDrainingLocked(ctx context.Context) {
 	now := r.clock.Monotonic()
 	if !r.draining() {
 		r.drain = newDrainPlan[T](now, r.config.DrainTimeout)
+		r.drain.orderly = r.config.Lifetime.Err() == nil
 	}
 	halfway := now + retry.TimeLeft(ctx)/2 // the other half is for stopping the keys
 	r.drain.peerSearchDeadline = min(r.drain.peerSearchDeadline, halfway)

@@ -72,6 +72,7 @@ func (a *activation[T]) failWork(err error) {
 	if errors.Is(err, ErrRefused) { // as in a start, that is no fault of the replica
 		a.workErr = err
 		a.stopLocked(ReasonRejected)
+		r.listed.unserved.refuseLocked(a.key, err)
 		a.blameKeyLocked()
 		return
 	}

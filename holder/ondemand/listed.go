@@ -33,6 +33,8 @@ type listedKeys[T any] struct {
 	free    map[string]freeKey
 	failed  map[string]failedKey
 
+	unserved unservedKeys[T] // warns of the keys that do not run in this service
+
 	reservedCount int // how many listed keys are starting, running or stopping on this replica
 	lookupCount   int // how many listed keys have a lookup in progress
 }
@@ -54,6 +56,7 @@ type failedKey struct {
 
 func newListedKeys[T any](r *Replica[T]) *listedKeys[T] {
 	l := &listedKeys[T]{replica: r, keys: map[string]bool{}, free: map[string]freeKey{}, failed: map[string]failedKey{}}
+	l.unserved = newUnservedKeys(r)
 	for _, key := range r.config.Keys {
 		l.keys[key] = true
 	}
@@ -124,9 +127,11 @@ func (l *listedKeys[T]) reset(held map[string]lease.Record) {
 	defer l.replica.mu.Unlock()
 	afterJoin := l.replica.clock.Monotonic() + joinDelay
 	for key := range l.keys {
-		if _, ok := held[key]; ok {
+		if record, ok := held[key]; ok {
+			l.unserved.heldLocked(record)
 			delete(l.free, key)
 		} else if _, ok := l.free[key]; !ok {
+			l.unserved.freedLocked(key)
 			l.free[key] = freeKey{availableAt: afterJoin, nextLookupAt: afterJoin}
 		}
 	}
@@ -138,9 +143,11 @@ func (l *listedKeys[T]) apply(e lease.Event) {
 	defer l.replica.mu.Unlock()
 	// A lease that is still valid at the time of the event means that the key has an owner.
 	if !e.Record.ExpiredAt(e.At) {
+		l.unserved.heldLocked(e.Record)
 		delete(l.free, e.Record.Key)
 		return
 	}
+	l.unserved.freedLocked(e.Record.Key)
 	l.free[e.Record.Key] = freeKey{availableAt: l.replica.clock.Monotonic()}
 	wakeup.Signal(l.replica.placer.wake)
 }

@@ -100,6 +100,7 @@ func (p *placer[T]) tickLocked(ctx context.Context, probes *sync.WaitGroup) {
 	if p.replica.draining() {
 		p.drainBusyKeysLocked() // begins to move the keys that have long requests
 	} else {
+		p.replica.listed.unserved.tickLocked()
 		p.preference.tickLocked()
 		p.balancer.tickLocked() // offers keys to peers that have fewer
 	}

@@ -54,7 +54,7 @@ func withFleet(t *testing.T, test func(*fleet)) {
 // join starts n replicas, and waits a second, so that they see their peers.
 func (f *fleet) join(n int, c config) (replicas []*replica) {
 	start, work := c.Start, c.Work
-	c.Holder = holder.Config{TTL: ttl, Logger: slog.New(slog.DiscardHandler), Clock: lease.NewSystemClock()}
+	c.Holder = holder.Config{TTL: ttl, Logger: cmp.Or(c.Holder.Logger, slog.New(slog.DiscardHandler)), Clock: lease.NewSystemClock()}
 	c.Start = func(ctx context.Context, l *holder.Lease, state *int) error {
 		f.starts.Add(1)
 		if start != nil {

@@ -45,20 +45,36 @@ func candidateOf(p *peer) failback.Candidate {
 
 // isFailingLocked reports whether peers should disregard this replica's priority.
 func (f *preference[T]) isFailingLocked() bool {
-	config := &f.replica.config
-	return config.Priority > 0 && (f.placer.now() < f.failingUntil || config.Lifetime.Err() != nil)
+	r := f.replica
+	abandoned := r.config.Lifetime.Err() != nil && !r.drain.orderly
+	return r.config.Priority > 0 && (f.placer.now() < f.failingUntil || abandoned)
 }
 
 // failLocked records that a key has failed here after it has worked on a peer, and was unavailable for outage.
 func (f *preference[T]) failLocked(key string, outage time.Duration) {
+	if f.replica.listed.has(key) {
+		f.suspendLocked(outage)
+	}
+}
+
+// SuspendPriority makes the peers disregard [Config.Priority] for 100 times outage, between 5 s and a day, or until a key
+// succeeds here. Call it if this replica has held a key for that long without serving it, as in a hang. The replica does
+// so itself when [Config.Start] fails after a handover. It does not block, and does nothing at priority 0.
+func (r *Replica[T]) SuspendPriority(outage time.Duration) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.placer.preference.suspendLocked(outage)
+}
+
+func (f *preference[T]) suspendLocked(outage time.Duration) {
 	r := f.replica
-	if r.config.Priority == 0 || !r.listed.has(key) {
+	if r.config.Priority == 0 {
 		return
 	}
 	pause := max(minFailing, failureCost*min(outage, maxFailing/failureCost))
-	if !f.isFailingLocked() {
-		r.log.Warn("suspending this replica's priority, because a key has failed after a handover; a restart ends that",
-			"key", key, "wait", pause.Round(time.Second), "until", wallTimeAfter(pause))
+	if f.placer.now()+pause > f.failingUntil+minFailing || !f.isFailingLocked() { // once for keys that fail together
+		r.log.Warn("suspending this replica's priority, because a key has failed on it; a restart ends that",
+			"wait", pause.Round(time.Second), "until", wallTimeAfter(pause))
 	}
 	f.failingUntil = max(f.failingUntil, f.placer.now()+pause)
 }

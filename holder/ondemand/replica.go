@@ -16,7 +16,7 @@ var (
 	// ErrClosed is the error of [Replica.Resolve] after [Replica.Shutdown].
 	ErrClosed = errors.New("the replica is shut down")
 	// ErrRefused marks an error of [Config.Start] or [Config.Work] that every replica would return, as for an unknown
-	// tenant. It is not logged, and does not count against this replica when keys are placed.
+	// tenant. It does not count against this replica when keys are placed, and is logged only for [Config.Keys].
 	ErrRefused = errors.New("the key is refused")
 	// ErrStopping is the cause of [Route.Context], and of the context of [Config.Work], when the key moves or stops.
 	ErrStopping = errors.New("the replica is giving up the key, or shutting down")

@@ -12,6 +12,11 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
+func TestGoldenPriority(t *testing.T) {
+	sender := New(Config{Report: func() Report { return Report{Priority: 7, Failing: true} }})
+	require.JSONEq(t, `{"keys":0,"accepting":false,"priority":7,"failing":true}`, sender.takeAttributes()[reportAttribute])
+}
+
 // The file has the key of a member's lease, and then its attributes.
 func TestGoldenMembershipLease(t *testing.T) {
 	report := Report{Address: "http://a:80", Keys: 1, Accepting: true, Suspect: true, Draining: true, Status: "status"}

@@ -46,6 +46,24 @@ func TestWaitDoublesUntilAHandoverLasts(t *testing.T) {
 	require.Equal(t, 2*failback.MinWait, l.wait(c, 0))
 }
 
+func TestOrderlyRestartsAreExcusedUntilTheyAreALoop(t *testing.T) {
+	var l leader
+	c := failback.Candidate{Name: "a", Priority: 5}
+	restart := func(after time.Duration) time.Duration {
+		waited := l.wait(c, after)
+		l.Excuse(l.now, c)
+		l.Excuse(l.now, c)
+		return waited
+	}
+	for range 11 {
+		require.Equal(t, failback.MinWait, restart(time.Second))
+	}
+	require.Equal(t, 2*failback.MinWait, restart(failback.Lasting))
+	require.Equal(t, failback.MinWait, restart(time.Second))
+	require.Equal(t, failback.MinWait, l.wait(c, time.Second))
+	require.Equal(t, 2*failback.MinWait, l.wait(c, time.Second), "a crash is not excused")
+}
+
 func TestWaitBelongsToThePriority(t *testing.T) {
 	var l leader
 	l.wait(failback.Candidate{Name: "a", Priority: 5}, 0)
@@ -110,6 +128,22 @@ func TestFailingCandidateCostsAboutOnePercentOfADay(t *testing.T) {
 			l.wait(failback.Candidate{Name: "a", Priority: 1}, outage)
 		}
 		require.Positive(t, lost)
+		require.Less(t, lost.Hours()/24, 0.012, "outages of %v", outage)
+	}
+}
+
+// Each leader has its own tracker, so the cost is highest if they take turns. The outages are those of a crash and of
+// a lost host, with a start of a few seconds.
+func TestFailingCandidateCostsAboutOnePercentWithSeveralLeaders(t *testing.T) {
+	for _, outage := range []time.Duration{time.Second, 4 * time.Second, 10 * time.Second} {
+		var leaders [4]leader
+		var now, lost time.Duration
+		for turn := 0; now < 24*time.Hour; turn++ {
+			l := &leaders[turn%len(leaders)]
+			l.now = now
+			l.wait(failback.Candidate{Name: "a", Priority: 1}, outage)
+			now, lost = l.now, lost+outage
+		}
 		require.Less(t, lost.Hours()/24, 0.012, "outages of %v", outage)
 	}
 }
