@@ -233,3 +233,13 @@ func TestOpenReportsPortConflict(t *testing.T) {
 		t.Errorf("Open() = %v, want the flag and the address", err)
 	}
 }
+
+func TestValidateLimitsPriority(t *testing.T) {
+	for priority, valid := range map[int]bool{-1: false, 0: true, 100: true, 101: false} {
+		cfg := validNodeConfig()
+		cfg.Priority = priority
+		if err := cfg.Validate(); (err == nil) != valid {
+			t.Errorf("Validate() with priority %d = %v, want valid: %v", priority, err, valid)
+		}
+	}
+}
