@@ -213,8 +213,11 @@ func goldenStatuses() []golden {
 	})
 
 	sessions := fieldsOnly("the status with sessions", &leasepb.StatusResponse{Sessions: 2})
+	preferred := fieldsOnly("the status of a node with a priority", &leasepb.StatusResponse{
+		Members: []*leasepb.Member{{Id: "n1", Priority: 100}},
+	})
 	return []golden{
-		sessions, bootstrapping, joining, changed, settings, withPolicy, exposed, versions, testClock,
+		preferred, sessions, bootstrapping, joining, changed, settings, withPolicy, exposed, versions, testClock,
 		restored, slow, fieldsOnly("the status", &leasepb.StatusResponse{
 			ClusterId:    "0123456789abcdef",
 			Leader:       "n2",
