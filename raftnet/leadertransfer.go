@@ -212,11 +212,11 @@ func (t *leaderTransfer) bestFollower() raft.ServerID {
 		}
 	}
 
-	complete := peers[string(best)]
+	fastest := t.fastestFollowerWrite()
 	for _, id := range t.voters() {
 		p := peers[string(id)]
-		keepsUp := t.matched(id)+successorLag >= highest && !clearlySlower(p.Progress, complete.Progress)
-		couldLead := p.Responsive && p.Electable && !t.failures.isRecent(string(id))
+		keepsUp := t.matched(id)+successorLag >= highest && !clearlySlower(p.WriteLatency, fastest)
+		couldLead := p.Responsive && p.Electable && !p.NoQuorum && !t.failures.isRecent(string(id))
 		if couldLead && keepsUp && p.Priority > peers[string(best)].Priority {
 			best = id
 		}

@@ -29,9 +29,10 @@ const (
 	fit            unfitness = ""
 	unfitSilent    unfitness = "it does not respond"
 	unfitLearner   unfitness = "it is a learner"
-	unfitAbstains  unfitness = "it is stalled, or cannot write its log"
+	unfitAbstains  unfitness = "it is starting, is stalled, or cannot write its log"
+	unfitNoQuorum  unfitness = "it does not reach a quorum"
 	unfitLagging   unfitness = "it has not caught up"
-	unfitSlowWrite unfitness = "its disk is much slower than the leader's"
+	unfitSlowWrite unfitness = "its disk is much slower than another voter's"
 )
 
 // leaderPreference hands the leadership over to a preferred voter. Only close is safe for concurrent use.
@@ -102,7 +103,8 @@ func (p *leaderPreference) watchPreferred() (candidates []failback.Candidate) {
 
 func (p *leaderPreference) judge(id raft.ServerID, other failover.Peer, previous preferredMember) preferredMember {
 	var m preferredMember
-	if clearlySlower(other.Progress, p.transfers.monitor.progress()) { // as the leader, it would step aside again
+	fastest := min(p.transfers.monitor.progress().WriteLatency, p.transfers.fastestFollowerWrite())
+	if clearlySlower(other.WriteLatency, fastest) { // as the leader, it would step aside again
 		m.slowChecks = previous.slowChecks + 1
 	}
 	switch {
@@ -112,6 +114,8 @@ func (p *leaderPreference) judge(id raft.ServerID, other failover.Peer, previous
 		m.unfit = unfitLearner
 	case !other.Electable:
 		m.unfit = unfitAbstains
+	case other.NoQuorum:
+		m.unfit = unfitNoQuorum
 	case len(p.commits) == toleratedChecks && p.matched(id) < p.commits[0]:
 		m.unfit = unfitLagging
 	case m.slowChecks > toleratedChecks:

@@ -89,7 +89,7 @@ func TestPreferredLeaderMustBeFit(t *testing.T) {
 			c.isolate(m)
 			return c.heal
 		},
-		"it is stalled, or cannot write its log": func(_ *preferenceCluster, m *member) func() {
+		"it is starting, is stalled, or cannot write its log": func(_ *preferenceCluster, m *member) func() {
 			m.abstains.Store(true)
 			return func() { m.abstains.Store(false) }
 		},
@@ -122,6 +122,36 @@ func TestPreferredLeaderMustBeFit(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The preferred voter reaches only the leader, so it cannot win an election.
+func TestPreferredLeaderMustReachAQuorum(t *testing.T) {
+	withPriorities(t, []int{0, 0, 0, 0, 1}, func(t *testing.T, c *preferenceCluster) {
+		l, preferred := c.members[0], c.members[4]
+		for _, other := range c.members[1:4] {
+			c.sever(preferred, other)
+			c.sever(other, preferred)
+		}
+		term := l.Term()
+		time.Sleep(failback.MinWait + handoverSlack)
+		c.assertStillLeader(l, term)
+		require.Contains(t, c.log.String(), "it does not reach a quorum")
+		c.heal()
+		c.awaitLeader(preferred, 2*failback.MinWait)
+	})
+}
+
+// Each disk is about as fast as that of the next lower priority, but n2 would step aside for n0. If n2 were chosen, the
+// leadership would circle.
+func TestPreferredLeaderIsComparedWithTheFastestVoter(t *testing.T) {
+	withPriorities(t, []int{0, 1, 2}, func(t *testing.T, c *preferenceCluster) {
+		slowDisks(time.Millisecond, c.members[0])
+		slowDisks(7*time.Millisecond, c.members[1])
+		slowDisks(20*time.Millisecond, c.members[2])
+		term := c.members[0].Term()
+		c.write(2 * (failback.MinWait + handoverSlack))
+		c.assertStillLeader(c.members[1], term+1)
+	})
 }
 
 // Nothing shows that the disk of an idle voter hangs, until the leader tests it.

@@ -1,6 +1,7 @@
 package raftnet
 
 import (
+	"math"
 	"time"
 
 	"github.com/leasenode/leasenode/raftnet/internal/failover"
@@ -46,9 +47,20 @@ func clearlyHealthier(p failover.Peer, ownWrite time.Duration) bool {
 	return p.Responsive && p.Electable && ownWrite > diskFactor*peerWrite+diskMargin
 }
 
-// clearlySlower reports whether a writes much slower than b. If not, b is not [clearlyHealthier] for a leader a.
-func clearlySlower(a, b failover.Progress) bool {
-	return a.WriteLatency > diskFactor*b.WriteLatency+diskMargin
+// clearlySlower reports whether write latency a is much longer than b. If not, a voter with b is not
+// [clearlyHealthier] than a leader with a.
+func clearlySlower(a, b time.Duration) bool { return (a-diskMargin)/diskFactor > b }
+
+// fastestFollowerWrite returns the lowest write latency among the other voters that could lead, or the longest duration
+// if there is none.
+func (t *leaderTransfer) fastestFollowerWrite() time.Duration {
+	fastest := time.Duration(math.MaxInt64)
+	for _, p := range t.monitor.detector.Peers() {
+		if p.Responsive && p.Electable {
+			fastest = min(fastest, p.WriteLatency)
+		}
+	}
+	return fastest
 }
 
 // ownWriteLatency returns the latency by which the leader's disk is judged. Normally that is its fastest recent write,

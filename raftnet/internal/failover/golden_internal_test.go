@@ -28,9 +28,9 @@ func TestGoldenReport(t *testing.T) {
 }
 
 func TestGoldenReportWithPriority(t *testing.T) {
-	wire, err := json.Marshal(Report{Term: 1, Priority: 2})
+	wire, err := json.Marshal(Report{Term: 1, Priority: 2, NoQuorum: true})
 	require.NoError(t, err)
-	require.JSONEq(t, `{"term":1,"priority":2}`, string(wire))
+	require.JSONEq(t, `{"term":1,"priority":2,"no_quorum":true}`, string(wire))
 }
 
 type recordedConn struct {

@@ -35,6 +35,8 @@ type Report struct {
 	Electable bool `json:"electable,omitempty"`
 	// Priority says how much the operator wants the node to lead. Elections disregard it.
 	Priority int `json:"priority,omitempty"`
+	// NoQuorum means that too few voters respond to the node for it to win an election. Elections disregard it.
+	NoQuorum bool `json:"no_quorum,omitempty"`
 	// Attempts ranks the candidates: the one with the lowest count campaigns first. Otherwise a node that responds to
 	// pings but cannot lead would try again and again.
 	//

@@ -19,6 +19,7 @@ func (d *Detector) Report() Report {
 		IsLeader:        s.State == raft.Leader,
 		Electable:       d.electable(s),
 		Priority:        d.cfg.Priority,
+		NoQuorum:        !d.reachesQuorumLocked(s),
 		Attempts:        d.candidacy.attempts,
 		Progress:        s.Progress,
 		Campaigning:     d.campaigningLocked(s),
@@ -29,6 +30,20 @@ func (d *Detector) Report() Report {
 		r.LastTerm, r.LastIndex = d.cfg.Node.LastEntry()
 	}
 	return r
+}
+
+// reachesQuorumLocked reports whether this node and the voters that respond to it are a majority.
+func (d *Detector) reachesQuorumLocked(s Status) bool {
+	voters, reached := 1, 1 // this node
+	for _, l := range d.links {
+		if voter, _ := suffrage(s.Members, l.id); voter {
+			voters++
+			if d.responsiveLocked(l) {
+				reached++
+			}
+		}
+	}
+	return reached > voters/2
 }
 
 // campaigningLocked reports whether this node's own election is about to start, or may still succeed.
