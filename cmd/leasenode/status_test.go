@@ -251,3 +251,17 @@ func TestVersionsText(t *testing.T) {
 	s.Members[1].Version = "0.2.0"
 	assert.Equal(t, "n1 0.1.0, n2 0.2.0; log entry version 2", versionsText(s), "during an upgrade")
 }
+
+// Before bootstrap, each node knows only its own priority.
+func TestStatusCombinesPrioritiesBeforeBootstrap(t *testing.T) {
+	viewOf := func(i int) view {
+		members := []client.Member{{ID: "n1"}, {ID: "n2"}, {ID: "n3"}}
+		members[i].APIAddr, members[i].Priority = "h:1", 10
+		return view{Status: client.Status{Members: members}}
+	}
+	v := viewOf(0)
+	v.improveWith(viewOf(1))
+	var out strings.Builder
+	printStatus(&out, v)
+	assert.Regexp(t, `PRIORITY\nn1 .* 10\nn2 .* 10\nn3 .* -\n`, out.String())
+}

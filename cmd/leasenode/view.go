@@ -97,8 +97,8 @@ func (v *view) improveWith(other view) {
 	v.addAddresses(other)
 }
 
-// addAddresses copies the members' client addresses from other, if both views are from before bootstrap. At that
-// time, a node knows only its own address, so the other nodes would appear unreachable.
+// addAddresses copies the members' client addresses and priorities from other, if both views are from before bootstrap.
+// At that time, a node knows only its own, so the other nodes would appear unreachable.
 func (v *view) addAddresses(other view) {
 	if !awaitsInit(v.Status) || !awaitsInit(other.Status) {
 		return
@@ -107,6 +107,7 @@ func (v *view) addAddresses(other view) {
 		i := slices.IndexFunc(v.Members, func(o client.Member) bool { return o.ID == m.ID })
 		if i >= 0 && m.APIAddr != "" {
 			v.Members[i].APIAddr = m.APIAddr
+			v.Members[i].Priority = m.Priority
 		}
 	}
 }
