@@ -61,6 +61,9 @@ func (ad *adopter[T]) receiveOfferLocked(m group.Message) (accepted bool) {
 		ad.adoptions[m.Key] = adoption{from: m.Peer, cancel: current.cancel}
 		ad.placer.reply(m, kindClaim)
 		return true
+	case isForPriority(m) && !ad.replica.listed.has(m.Key): // it would stop here when idle, and return to the peer
+		ad.placer.reply(m, kindUnlisted)
+		return false
 	case !ad.hasUseFor(m.Key):
 		ad.sendUnlisted(m.Peer)
 		return false

@@ -94,7 +94,7 @@ func (a *activation[T]) failWork(err error) {
 // recordSuccessLocked forgets earlier failures, because the key has proved to run on this replica.
 func (a *activation[T]) recordSuccessLocked() {
 	a.replica.placer.hookFailures = failureRecord{}
-	a.replica.placer.preference.succeedLocked()
+	a.replica.placer.preference.succeedLocked(a.key)
 	a.replica.listed.succeedLocked(a.key)
 }
 

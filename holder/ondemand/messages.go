@@ -23,7 +23,8 @@ const (
 	kindAssign = "assign"
 	// kindEnd ends an offer, claim or assignment, whatever the result.
 	kindEnd = "end"
-	// kindUnlisted says that the sender takes only the keys of its [Config.Keys], and was offered another.
+	// kindUnlisted says that the sender takes only the keys of its [Config.Keys], and was offered another. With a Key,
+	// it declines an offer for priority, and is only about that key.
 	kindUnlisted = "unlisted"
 )
 
@@ -32,6 +33,9 @@ const noLimit = 0
 
 // isForBalance reports whether m offers a key that could also stay where it is.
 func isForBalance(m group.Message) bool { return m.Limit > noLimit }
+
+// isForPriority reports whether m offers a listed key because the recipient has a higher [Config.Priority].
+func isForPriority(m group.Message) bool { return m.Limit == anyShare }
 
 // receive handles a message from a peer. It responds with kindEnd to a request that it declines.
 func (p *placer[T]) receive(m group.Message) {
@@ -56,8 +60,13 @@ func (p *placer[T]) receive(m group.Message) {
 		accepted = p.receiveClaimLocked(m.Key, from)
 	case kindEnd:
 		p.receiveEndLocked(m)
-	case kindUnlisted: // offer the sender no keys for a while
-		from.unlistedUntil = p.now() + badNewsLifetime
+	case kindUnlisted:
+		if m.Key == "" { // offer the sender no keys for a while
+			from.unlistedUntil = p.now() + badNewsLifetime
+		} else if p.replica.listed.has(m.Key) {
+			from.unlisted[m.Key] = true
+			delete(p.preference.given, m.Key)
+		}
 	}
 	if !accepted {
 		p.reply(m, kindEnd)

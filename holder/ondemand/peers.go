@@ -32,6 +32,8 @@ type peer struct {
 	ignoredUntil time.Duration
 	// The peer gets no keys before unlistedUntil, because it runs only its [Config.Keys], and was offered another key.
 	unlistedUntil time.Duration
+	// unlisted has those of this replica's [Config.Keys] that the peer is known not to list. Its priority does not apply to them.
+	unlisted map[string]bool
 	// sameAddress marks a previous process whose membership has not expired yet, or a misconfiguration.
 	sameAddress bool
 }
@@ -57,7 +59,7 @@ func (ps peers) updated(members []group.Member, ownAddress string) peers {
 	for _, m := range members {
 		p := ps[m.Name]
 		if p == nil {
-			p = &peer{sameAddress: m.Address != "" && m.Address == ownAddress}
+			p = &peer{sameAddress: m.Address != "" && m.Address == ownAddress, unlisted: map[string]bool{}}
 		}
 		if p.Epoch != m.Epoch { // the peer has published a new report
 			p.Member = m

@@ -20,7 +20,8 @@ const (
 	maxFailing  = 24 * time.Hour
 )
 
-// anyShare is the Limit of an offer that the peer should accept however many keys it has, unless it is busy.
+// anyShare is the Limit of an offer for priority. The peer accepts however many keys it has, unless it is busy or does
+// not list the key.
 const anyShare = math.MaxInt32
 
 // preference is a replica's state for priorities. The replica's mutex guards it.
@@ -57,9 +58,9 @@ func (f *preference[T]) failLocked(key string, outage time.Duration) {
 	}
 }
 
-// SuspendPriority makes the peers disregard [Config.Priority] for 100 times outage, between 5 s and a day, or until a key
-// succeeds here. Call it if this replica has held a key for that long without serving it, as in a hang. The replica does
-// so itself when [Config.Start] fails after a handover. It does not block, and does nothing at priority 0.
+// SuspendPriority makes the peers disregard [Config.Priority] for 100 times outage, between 5 s and a day, or until one of
+// [Config.Keys] succeeds here. Call it if this replica has held a key for that long without serving it, as in a hang. The
+// replica does so itself when [Config.Start] fails after a handover. It does not block, and does nothing at priority 0.
 func (r *Replica[T]) SuspendPriority(outage time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -79,7 +80,11 @@ func (f *preference[T]) suspendLocked(outage time.Duration) {
 	f.failingUntil = max(f.failingUntil, f.placer.now()+pause)
 }
 
-func (f *preference[T]) succeedLocked() { f.failingUntil = 0 }
+func (f *preference[T]) succeedLocked(key string) {
+	if f.replica.listed.has(key) {
+		f.failingUntil = 0
+	}
+}
 
 // wallTimeAfter is only for the log.
 func wallTimeAfter(d time.Duration) string { return time.Now().Add(d).Format(time.RFC3339) }
@@ -136,23 +141,26 @@ func (f *preference[T]) logPlanLocked(plan failback.Plan) {
 func (f *preference[T]) offerLocked(due []failback.Candidate) {
 	p := f.placer
 	current := p.loadsLocked()
-	isListed := func(a *activation[T]) bool { return f.replica.listed.has(a.key) }
-	cheap, costly := p.cheapestKeysLocked(p.balancer.maxOffersLocked(current), isListed)
+	hasTaker := func(a *activation[T]) bool { return f.replica.listed.has(a.key) && len(f.takersLocked(a.key, due)) > 0 }
+	cheap, costly := p.cheapestKeysLocked(p.balancer.maxOffersLocked(current), hasTaker)
 	for _, a := range slices.Concat(cheap, firstN(costly, current.cuttingPace())) {
 		if last, ok := f.given[a.key]; ok && last.epoch != a.lease.Epoch() { // the key has come back
 			f.tracker.Interrupt(last.to)
 			delete(f.given, a.key)
 			return
 		}
-		trusted, suspect := p.peers.available(p.now(), f.replica.mode)
-		takers := slices.DeleteFunc(append(trusted, suspect...), func(to load) bool {
-			return !slices.Contains(due, candidateOf(p.peers[to.name]))
-		})
-		if len(takers) == 0 {
-			return
-		}
-		f.handOverLocked(a, p.peers[p.peers.mostPreferred(takers).least().name])
+		f.handOverLocked(a, p.peers[p.peers.mostPreferred(f.takersLocked(a.key, due)).least().name])
 	}
+}
+
+// takersLocked returns the key counts of the peers that are due, and may list key.
+func (f *preference[T]) takersLocked(key string, due []failback.Candidate) (takers []load) {
+	for _, c := range due {
+		if to := f.placer.peers[c.Name]; !to.unlisted[key] {
+			takers = append(takers, load{name: to.Name, keys: to.Keys + to.offered})
+		}
+	}
+	return takers
 }
 
 func (f *preference[T]) handOverLocked(a *activation[T], to *peer) {

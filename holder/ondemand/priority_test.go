@@ -56,6 +56,36 @@ func TestPriorityLeavesOtherKeysBalanced(t *testing.T) {
 	})
 }
 
+func TestPriorityAttractsOnlyKeysThatBothList(t *testing.T) {
+	for name, c := range map[string]struct{ low, high string }{"with addresses": {"low", "high"}, "without": {}} {
+		t.Run(name, func(t *testing.T) {
+			withFleet(t, func(f *fleet) {
+				low := f.joinOne(config{Keys: keys(64), Address: c.low, IdleTimeout: 10 * time.Second, NoBalance: true})
+				time.Sleep(2 * time.Second)
+				high := f.joinOne(config{Keys: keys(32), Address: c.high, IdleTimeout: 10 * time.Second, Priority: 1})
+				for range 2 {
+					time.Sleep(30 * time.Second)
+					require.Equal(f, 32, high.Metrics().Keys)
+					require.EqualValues(f, 32, low.Metrics().Moves[ondemand.ReasonPriority])
+				}
+			})
+		})
+	}
+}
+
+func TestPriorityStaysSuspendedWhenAnUnlistedKeyStarts(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		listed := []string{"job/1"}
+		low := f.joinOne(config{Keys: listed, Address: "low"})
+		time.Sleep(2 * time.Second)
+		high := f.joinOne(config{Keys: listed, Address: "high", Priority: 1})
+		high.SuspendPriority(time.Minute)
+		require.Zero(f, high.visit(1))
+		time.Sleep(30 * time.Second)
+		require.Zero(f, low.Metrics().Moves[ondemand.ReasonPriority])
+	})
+}
+
 func TestPriorityDoesNotDelayATakeover(t *testing.T) {
 	withFleet(t, func(f *fleet) {
 		high := f.joinOne(config{Keys: keys(1), Priority: 1})
