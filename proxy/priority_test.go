@@ -97,3 +97,20 @@ func TestBrokenPreferredReplicaIsTriedRarely(t *testing.T) {
 		})
 	}
 }
+
+func TestPriorityStaysSuspendedWhenAHungSidecarRecovers(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.sidecar = true
+		preferred := s.startWithPriority(1)
+		require.Equal(s, "200 "+preferred.name, preferred.get("/"))
+		standby := s.startWithPriority(0)
+		hung, recovers := context.WithTimeout(s.Context(), 90*time.Second)
+		defer recovers()
+		preferred.handle("/", func(http.ResponseWriter, *http.Request) { <-hung.Done() })
+		preferred.get("/")
+		<-hung.Done()
+		time.Sleep(time.Minute)
+		require.Regexp(s, `suspending this replica's priority.* wait=1h40m0s`, preferred.log.String())
+		require.Equal(s, "200 "+standby.name, preferred.get("/"))
+	})
+}

@@ -35,6 +35,7 @@ type tenant struct {
 // startKey prepares a newly acquired key for requests: it opens the database, and tells the application.
 // It is the replica's Start hook.
 func (inst *instance) startKey(ctx context.Context, l *holder.Lease, t *tenant) error {
+	inst.keyStartedAt.Store(new(inst.now()))
 	t.key = strings.TrimPrefix(l.Key(), inst.Service+"/")
 	t.header = tenantHeader(t.key, l)
 	t.server = inst.server
