@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
+	"net/http"
 	"testing"
 
 	"github.com/hashicorp/go-hclog"
@@ -67,6 +68,23 @@ func TestRequirementOfEveryRequest(t *testing.T) {
 			request := methods.Get(j).Input().Name()
 			assert.True(t, tested[request], "%s needs a row in this test", request)
 		}
+	}
+}
+
+func TestBearerSchemeIgnoresCase(t *testing.T) {
+	policy, err := access.Parse(fmt.Appendf(nil, `
+tokens: [{identity: reader, sha256: %x}]
+rules: [{identities: [reader], permissions: [metrics]}]`, sha256.Sum256([]byte("secret"))))
+	require.NoError(t, err)
+	guard := HTTPGuard{authorizer: newAuthorizer(Config{Access: access.NewControl(policy), Logger: hclog.NewNullLogger()})}
+	for header, valid := range map[string]bool{
+		"Bearer secret": true, "bearer secret": true, "BEARER  secret": true,
+		"Bearer SECRET": false, "Basic secret": false, "Bearersecret": false, "secret": false,
+	} {
+		ctx := metadata.NewIncomingContext(t.Context(), metadata.Pairs("authorization", header))
+		require.Equal(t, valid, clientOf(ctx).Token == "secret", header)
+		err := guard.check(&http.Request{Header: http.Header{"Authorization": {header}}}, access.Metrics)
+		require.Equal(t, valid, err == nil, header)
 	}
 }
 

@@ -22,11 +22,17 @@ func clientOf(ctx context.Context) access.Credentials {
 		return access.Credentials{Certificate: conn.certIdentity}
 	}
 	for _, value := range metadata.ValueFromIncomingContext(ctx, "authorization") {
-		if token, ok := strings.CutPrefix(value, "Bearer "); ok {
+		if token, ok := bearerToken(value); ok {
 			return access.Credentials{Token: token}
 		}
 	}
 	return access.Credentials{}
+}
+
+// bearerToken returns the token in an Authorization header. The scheme's case does not matter (RFC 9110, 11.1).
+func bearerToken(authorization string) (token string, ok bool) {
+	scheme, token, ok := strings.Cut(authorization, " ")
+	return strings.TrimLeft(token, " "), ok && strings.EqualFold(scheme, "Bearer")
 }
 
 // identityInHandshake returns the identity in the client's certificate, or "" if the client has sent none.

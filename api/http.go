@@ -5,7 +5,6 @@ import (
 	"crypto/tls"
 	"net"
 	"net/http"
-	"strings"
 	"time"
 
 	"github.com/leasenode/leasenode/internal/base/connlimit"
@@ -86,7 +85,7 @@ func (g HTTPGuard) check(r *http.Request, permission access.Permission) error {
 		client.Certificate = identityOf(r.TLS.PeerCertificates[0])
 	}
 
-	if token, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer "); ok {
+	if token, ok := bearerToken(r.Header.Get("Authorization")); ok {
 		client.Token = token
 	}
 	switch {
