@@ -11,6 +11,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -55,7 +56,13 @@ type bucket struct {
 	transport *http.Transport
 	name      string
 	prefix    string // empty, or ends with a slash
+	// addressing is the value of addressingVariable.
+	addressing string
 }
+
+// addressingVariable says whether requests name the bucket in the "path", or in a "virtual" host name. The AWS CLI has
+// that setting, but the Go SDK reads none.
+const addressingVariable = "AWS_S3_ADDRESSING_STYLE"
 
 func openBucket(ctx context.Context, location string) (Store, error) {
 	u, err := url.Parse(location)
@@ -75,7 +82,12 @@ func openBucket(ctx context.Context, location string) (Store, error) {
 		return nil, fmt.Errorf("load the AWS configuration: %w", err)
 	}
 
-	b := &bucket{name: u.Host, prefix: strings.Trim(u.Path, "/")}
+	style := os.Getenv(addressingVariable)
+	if style != "" && style != "path" && style != "virtual" {
+		return nil, &lease.InvalidError{Field: addressingVariable, Problem: fmt.Sprintf("is %.100q", style), Limit: "path or virtual"}
+	}
+
+	b := &bucket{name: u.Host, prefix: strings.Trim(u.Path, "/"), addressing: style}
 	if b.prefix != "" {
 		b.prefix += "/"
 	}
@@ -97,7 +109,8 @@ func (b *bucket) configure(o *s3.Options) {
 		// A redirect could turn a PUT into a GET, whose success would pass for that of the upload.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
-	o.UsePathStyle = o.BaseEndpoint != nil // servers other than Amazon's rarely have a host name per bucket
+	// Servers other than Amazon's rarely have a host name per bucket.
+	o.UsePathStyle = b.addressing == "path" || b.addressing == "" && o.BaseEndpoint != nil
 	o.Retryer = aws.NopRetryer{}
 	// Many compatible servers lack the newer checksums. Requests have an MD5, and LTX files have their own.
 	o.RequestChecksumCalculation = aws.RequestChecksumCalculationWhenRequired
