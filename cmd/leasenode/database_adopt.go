@@ -115,7 +115,7 @@ func (a *app) askToConfirm(ctx context.Context) bool {
 	answer := make(chan string, 1)
 	go func() { // a read cannot be canceled, so this may last until the process exits
 		line, _ := bufio.NewReader(a.stdin).ReadString('\n')
-		answer <- strings.TrimSpace(line)
+		answer <- strings.TrimSpace(strings.TrimPrefix(line, "\ufeff")) // PowerShell can send a byte order mark
 	}()
 	select {
 	case line := <-answer:

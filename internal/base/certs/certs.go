@@ -3,7 +3,7 @@
 package certs
 
 import (
-	"crypto/ecdsa"
+	"crypto"
 	"crypto/rand"
 	"crypto/x509"
 	"crypto/x509/pkix"
@@ -57,7 +57,7 @@ func CreateCA(dir string, now time.Time) error {
 		return err
 	}
 	self := &signer{certificate: template, key: key}
-	return self.sign(template, &key.PublicKey, filepath.Join(dir, CAFile))
+	return self.sign(template, key.Public(), filepath.Join(dir, CAFile))
 }
 
 // Request describes a certificate to issue.
@@ -102,7 +102,7 @@ func Issue(dir string, r Request, now time.Time) error {
 		return err
 	}
 	cert, _ := Paths(dir, r.Name)
-	return authority.sign(template, &key.PublicKey, cert)
+	return authority.sign(template, key.Public(), cert)
 }
 
 // Paths returns the certificate and key paths for name.
@@ -113,36 +113,19 @@ func Paths(dir, name string) (cert, key string) {
 // signer is a CA with its key.
 type signer struct {
 	certificate *x509.Certificate
-	key         *ecdsa.PrivateKey
+	key         crypto.Signer
 }
 
 func readCA(dir string) (*signer, error) {
-	certificate, err := readPEM(filepath.Join(dir, CAFile), x509.ParseCertificate)
+	chain, key, err := smallfile.ReadKeyPair(filepath.Join(dir, CAFile), filepath.Join(dir, CAKeyFile))
 	if err != nil {
-		return nil, fmt.Errorf("read CA certificate: %w", err)
+		return nil, fmt.Errorf("read CA certificate and key: %w", err)
 	}
-	key, err := readPEM(filepath.Join(dir, CAKeyFile), x509.ParseECPrivateKey)
-	if err != nil {
-		return nil, fmt.Errorf("read CA key: %w", err)
-	}
-	return &signer{certificate, key}, nil
-}
-
-func readPEM[T any](path string, parse func([]byte) (T, error)) (T, error) {
-	var none T
-	text, err := smallfile.Read(path)
-	if err != nil {
-		return none, err
-	}
-	block, _ := pem.Decode(text)
-	if block == nil {
-		return none, fmt.Errorf("%s has no PEM block", path)
-	}
-	return parse(block.Bytes)
+	return &signer{chain[0], key}, nil
 }
 
 // sign writes a certificate for key to path, atomically.
-func (s *signer) sign(template *x509.Certificate, key *ecdsa.PublicKey, path string) error {
+func (s *signer) sign(template *x509.Certificate, key crypto.PublicKey, path string) error {
 	cert, err := x509.CreateCertificate(rand.Reader, template, s.certificate, key, s.key)
 	if err != nil {
 		return err

@@ -1,6 +1,7 @@
 package certs
 
 import (
+	"crypto"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -12,30 +13,32 @@ import (
 	"os"
 	"slices"
 	"strings"
+
+	"github.com/leasenode/leasenode/internal/base/smallfile"
 )
 
 // keyFor returns the key of the certificate that r renews, or creates one.
-func keyFor(dir string, r Request) (*ecdsa.PrivateKey, error) {
+func keyFor(dir string, r Request) (crypto.Signer, error) {
 	if err := checkName(dir, r.Name); err != nil {
 		return nil, err
 	}
 	certPath, keyPath := Paths(dir, r.Name)
-	old, err := readPEM(certPath, x509.ParseCertificate)
+	old, err := smallfile.ReadCertificates(certPath)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return createKey(keyPath)
 	case err != nil:
-		return nil, fmt.Errorf("read existing certificate %s: %w", certPath, err)
-	case !r.renews(old):
+		return nil, fmt.Errorf("read existing certificate: %w", err)
+	case !r.renews(old[0]):
 		return nil, fmt.Errorf("%s was issued for a different name or type (node or client): choose another name",
 			certPath)
 	}
 
-	key, err := readPEM(keyPath, x509.ParseECPrivateKey)
+	key, err := smallfile.ReadKey(keyPath)
 	if errors.Is(err, fs.ErrNotExist) {
 		return createKey(keyPath)
 	} else if err != nil {
-		return nil, fmt.Errorf("read the key %s: %w", keyPath, err)
+		return nil, fmt.Errorf("read existing key: %w", err)
 	}
 	return key, nil
 }
@@ -63,7 +66,7 @@ func checkName(dir, name string) error {
 	return err
 }
 
-func createKey(path string) (*ecdsa.PrivateKey, error) {
+func createKey(path string) (crypto.Signer, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, err

@@ -1,5 +1,8 @@
 // Package smallfile reads files that are needed whole, such as certificates and tokens. It stops at a limit, so that a
 // wrong path cannot exhaust the memory.
+//
+// It is the one place that decodes the text and PEM files that users write. Such a file is used whole, or rejected with
+// an error that names it.
 package smallfile
 
 import (
@@ -42,6 +45,21 @@ func ReadUpTo(path string, limit int) ([]byte, error) {
 	return content, nil
 }
 
+// ReadText is like [Read] for a UTF-8 file. It removes byte order marks, of which joined files can have several.
+func ReadText(path string) ([]byte, error) { return readText(path, MaxBytes) }
+
+func readText(path string, limit int) ([]byte, error) {
+	content, err := ReadUpTo(path, limit)
+	if err != nil {
+		return nil, err
+	}
+	if bytes.IndexByte(content, 0) >= 0 {
+		err := fmt.Errorf("the file is UTF-16 or binary: %w text, saved as UTF-8", ErrRejected)
+		return nil, &fs.PathError{Op: "read", Path: path, Err: err}
+	}
+	return bytes.ReplaceAll(content, []byte("\ufeff"), nil), nil
+}
+
 func tooLarge(what string, limit int) error {
 	size := fmt.Sprintf("%d KiB", limit>>10)
 	if limit%(1<<20) == 0 {
@@ -50,9 +68,9 @@ func tooLarge(what string, limit int) error {
 	return fmt.Errorf("the %s is too large: %w at most %s", what, ErrRejected, size)
 }
 
-// ReadToken returns the result of [ParseToken] for a file. Each error is an [*fs.PathError].
+// ReadToken returns the result of [ParseToken] for a UTF-8 file. Each error is an [*fs.PathError].
 func ReadToken(path string) (string, error) {
-	content, err := ReadUpTo(path, MaxTokenBytes)
+	content, err := readText(path, MaxTokenBytes)
 	if err != nil {
 		return "", err
 	}
@@ -63,15 +81,15 @@ func ReadToken(path string) (string, error) {
 	return token, nil
 }
 
-// ParseToken returns a bearer token without the white space around it. It rejects one that gRPC cannot carry.
-// The error does not quote it.
+// ParseToken returns a bearer token without a byte order mark or white space around it. It rejects one that gRPC
+// cannot carry. The error does not quote it.
 func ParseToken(text []byte) (string, error) {
 	if len(text) > MaxTokenBytes {
 		return "", tooLarge("token", MaxTokenBytes)
 	}
-	token := bytes.TrimSpace(text)
+	token := bytes.TrimSpace(bytes.TrimPrefix(text, []byte("\ufeff")))
 	if bytes.ContainsFunc(token, func(r rune) bool { return r < ' ' || r > '~' }) {
-		const problem = "the token has a line break, a byte order mark or another invalid character"
+		const problem = "the token has a line break or another invalid character"
 		return "", fmt.Errorf("%s: %w one line of ASCII text", problem, ErrRejected)
 	}
 	return string(token), nil

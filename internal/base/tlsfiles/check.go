@@ -95,7 +95,8 @@ func (s *Source) adoptLocked(m material) error {
 			doubt = err
 			continue
 		}
-		if !slices.Equal(previous.bundle, m.bundle) { // a new pool makes CloseRevoked verify every connection again
+		// A new pool makes CloseRevoked verify every connection again.
+		if !slices.EqualFunc(previous.bundle, m.bundle, (*x509.Certificate).Equal) {
 			s.current = previous.withBundleOf(m)
 			err = fmt.Errorf("%w; the changed CA bundle %s is in effect", err, s.files.CA)
 		}

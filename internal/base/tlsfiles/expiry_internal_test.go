@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/pem"
 	"testing"
 	"time"
 
@@ -52,12 +51,14 @@ func TestExpiryCoversTheChain(t *testing.T) {
 		},
 	} {
 		var own tls.Certificate
-		var bundle []byte
+		var bundle []*x509.Certificate
 		for _, s := range test.chain {
 			own.Certificate = append(own.Certificate, issue(s))
 		}
 		for _, s := range test.bundle {
-			bundle = append(bundle, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: issue(s)})...)
+			root, err := x509.ParseCertificate(issue(s))
+			require.NoError(t, err)
+			bundle = append(bundle, root)
 		}
 		own.Leaf, _ = x509.ParseCertificate(own.Certificate[0])
 		wantCA := want

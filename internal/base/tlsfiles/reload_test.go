@@ -57,3 +57,29 @@ func TestFailedReloadIsRetried(t *testing.T) {
 		}
 	})
 }
+
+func TestReloadNeverUsesPartOfABundle(t *testing.T) {
+	ca := filepath.Join(newCA(t), certs.CAFile)
+	old, err := os.ReadFile(ca)
+	require.NoError(t, err)
+	next, err := os.ReadFile(filepath.Join(newCA(t), certs.CAFile))
+	require.NoError(t, err)
+	source, err := tlsfiles.Open(tlsfiles.Files{CA: ca}, nil)
+	require.NoError(t, err)
+	want := source.Client().RootCAs.Clone()
+	reload := func(prefix string) {
+		require.NoError(t, os.WriteFile(ca, slices.Concat([]byte(prefix), old, next), 0o600))
+		source.Reload()
+	}
+
+	reload("x")
+	require.True(t, source.Stale())
+	require.True(t, want.Equal(source.Client().RootCAs))
+
+	want.AppendCertsFromPEM(next)
+	for _, prefix := range []string{"\ufeff", " "} {
+		reload(prefix)
+		require.False(t, source.Stale())
+		require.True(t, want.Equal(source.Client().RootCAs))
+	}
+}

@@ -3,7 +3,6 @@ package jwtauth
 import (
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
@@ -25,7 +24,7 @@ const (
 // Connect discovery. It reads all files each time, since they are rotated.
 func fetch(ctx context.Context, from access.KeySource) ([]byte, error) {
 	if from.JWKSFile != "" {
-		return smallfile.Read(from.JWKSFile)
+		return smallfile.ReadText(from.JWKSFile)
 	}
 	transport, err := newTransport(from)
 	if err != nil {
@@ -71,15 +70,11 @@ type issuerTransport struct {
 func newTransport(from access.KeySource) (*issuerTransport, error) {
 	t := &issuerTransport{base: &http.Transport{Proxy: http.ProxyFromEnvironment, TLSHandshakeTimeout: fetchTimeout}}
 	if from.CAFile != "" {
-		text, err := smallfile.Read(from.CAFile)
+		pool, err := smallfile.ReadPool(from.CAFile)
 		if err != nil {
 			return nil, fmt.Errorf("ca_file: %w", err)
 		}
-		t.base.TLSClientConfig = &tls.Config{RootCAs: x509.NewCertPool()}
-		added := t.base.TLSClientConfig.RootCAs.AppendCertsFromPEM(text)
-		if !added {
-			return nil, fmt.Errorf("ca_file: %s has no certificate", from.CAFile)
-		}
+		t.base.TLSClientConfig = &tls.Config{RootCAs: pool}
 	}
 	if from.TokenFile != "" {
 		token, err := smallfile.ReadToken(from.TokenFile)

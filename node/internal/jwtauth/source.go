@@ -61,12 +61,12 @@ func CheckKeyFiles(policy *access.Policy) error {
 		if issuer.JWKSFile == "" {
 			continue
 		}
-		text, err := smallfile.Read(issuer.JWKSFile)
-		if err == nil {
-			_, err = parseKeys(text)
-		}
+		text, err := smallfile.ReadText(issuer.JWKSFile)
 		if err != nil {
 			return fmt.Errorf("jwks_file of %s: %w", issuer.URL, err)
+		}
+		if _, err := parseKeys(text); err != nil {
+			return fmt.Errorf("jwks_file of %s: %s: %w", issuer.URL, issuer.JWKSFile, err)
 		}
 	}
 	return nil
@@ -100,7 +100,7 @@ func (s *source) savedPath() string {
 // load reads the keys that are on disk. If there are none, the first refresh fetches them or says why not.
 func (s *source) load() {
 	s.keys.Store(&keySet{})
-	if text, err := smallfile.Read(cmp.Or(s.JWKSFile, s.savedPath())); err == nil {
+	if text, err := smallfile.ReadText(cmp.Or(s.JWKSFile, s.savedPath())); err == nil {
 		if set, err := parseKeys(text); err == nil {
 			s.keys.Store(set)
 			s.saved = text
@@ -161,7 +161,7 @@ func (s *source) refresh(ctx context.Context) error {
 
 	set, err := parseKeys(text)
 	if err != nil {
-		return err
+		return fmt.Errorf("%s: %w", cmp.Or(s.JWKSFile, s.URL), err)
 	}
 	if set.digest != s.keys.Load().digest {
 		s.keys.Store(set)

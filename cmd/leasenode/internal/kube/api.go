@@ -9,7 +9,6 @@ import (
 	"bytes"
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -115,7 +114,7 @@ type request struct {
 // because the kubelet rotates them.
 func (r Release) do(ctx context.Context, call request, result any) error {
 	token, tokenErr := smallfile.ReadToken(filepath.Join(r.Credentials, "token"))
-	ca, caErr := smallfile.Read(filepath.Join(r.Credentials, "ca.crt"))
+	ca, caErr := smallfile.ReadPool(filepath.Join(r.Credentials, "ca.crt"))
 	req, err := http.NewRequestWithContext(ctx, call.method, "https://"+r.Server+call.path, bytes.NewReader(call.apply))
 	if err := errors.Join(tokenErr, caErr, err); err != nil {
 		return err
@@ -125,8 +124,7 @@ func (r Release) do(ctx context.Context, call request, result any) error {
 		req.Header.Set("Content-Type", "application/apply-patch+yaml")
 	}
 
-	config := &tls.Config{RootCAs: x509.NewCertPool()}
-	config.RootCAs.AppendCertsFromPEM(ca) // an invalid file fails the handshake
+	config := &tls.Config{RootCAs: ca}
 	client := http.Client{
 		Timeout:   requestTimeout,
 		Transport: &http.Transport{TLSClientConfig: config, DisableKeepAlives: true},

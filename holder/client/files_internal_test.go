@@ -1,0 +1,96 @@
+package client
+
+import (
+	"cmp"
+	"encoding/base64"
+	"encoding/binary"
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"unicode/utf16"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/base/tlsfiles"
+)
+
+// fileTable is clients/testdata/files.json, which explains its fields.
+type fileTable struct {
+	Clean, Parts map[string]string
+	Cases        []fileCase
+}
+
+type fileCase struct {
+	Name, Encoding, Error string
+	Files, Replace        []string
+	Text                  *string
+}
+
+func (table fileTable) write(t *testing.T, file string, c fileCase) (path string) {
+	text := strings.ReplaceAll(*cmp.Or(c.Text, new("{clean}")), "{clean}", table.Clean[file])
+	for name, part := range table.Parts {
+		text = strings.ReplaceAll(text, "{"+name+"}", part)
+	}
+	if c.Replace != nil {
+		text = regexp.MustCompile(c.Replace[0]).ReplaceAllLiteralString(text, c.Replace[1])
+	}
+	var content []byte
+	var err error
+	switch c.Encoding {
+	case "utf-16le":
+		content, err = binary.Append(nil, binary.LittleEndian, utf16.Encode([]rune(text)))
+	case "base64":
+		content, err = base64.StdEncoding.DecodeString(text)
+	case "latin1":
+		for _, r := range text {
+			content = append(content, byte(r))
+		}
+	default:
+		content = []byte(text)
+	}
+	require.NoError(t, err)
+	path = filepath.Join(t.TempDir(), file)
+	require.NoError(t, os.WriteFile(path, content, 0o600))
+	return path
+}
+
+// Nodes, proxies and the CLI load their files with the same code.
+func TestFilesAsUsersSaveThem(t *testing.T) {
+	text, err := os.ReadFile("../../clients/testdata/files.json")
+	require.NoError(t, err)
+	var table fileTable
+	require.NoError(t, json.Unmarshal(text, &table))
+	clean := tlsfiles.Files{
+		CA:   table.write(t, "ca", fileCase{}),
+		Cert: table.write(t, "cert", fileCase{}),
+		Key:  table.write(t, "key", fileCase{}),
+	}
+	want, err := tlsfiles.Open(clean, nil)
+	require.NoError(t, err)
+
+	for _, c := range table.Cases {
+		for _, file := range c.Files {
+			t.Run(c.Name+"/"+file, func(t *testing.T) {
+				path := table.write(t, file, c)
+				files, token := clean, tokenSource{fixed: "secret"}
+				*map[string]*string{"ca": &files.CA, "cert": &files.Cert, "key": &files.Key, "token": &token.path}[file] = path
+				got, err := tlsfiles.Open(files, nil)
+				err = cmp.Or(err, token.check())
+				if c.Error != "" {
+					require.ErrorContains(t, err, path)
+					require.Contains(t, strings.ReplaceAll(err.Error(), path, ""), c.Error)
+					return
+				}
+				require.NoError(t, err)
+				require.Equal(t, want.Client().Certificates[0].Certificate, got.Client().Certificates[0].Certificate)
+				require.True(t, want.Client().RootCAs.Equal(got.Client().RootCAs))
+				header, err := token.GetRequestMetadata(t.Context())
+				require.NoError(t, err)
+				require.Equal(t, "Bearer secret", header["authorization"])
+			})
+		}
+	}
+}
