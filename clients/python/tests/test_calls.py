@@ -143,7 +143,7 @@ class CallTest(Case):
         file = self.enterContext(tempfile.NamedTemporaryFile())
         settings = {"LEASENODE_ENDPOINTS": "127.0.0.1:1", "LEASENODE_TOKEN_FILE": file.name}
         self.enterContext(mock.patch.dict(os.environ, settings))
-        for content in b"a\nb", b"\xef\xbb\xbfa", b"a" * (16 * 1024 + 1):
+        for content in b"a\nb", "a".encode("utf-16"), b"a" * (16 * 1024 + 1):
             pathlib.Path(file.name).write_bytes(content)
             with self.assertRaisesRegex(leasenode.LeaseError, f"^INVALID: .*{file.name}"):
                 leasenode.Client()

@@ -2,6 +2,7 @@ import { checkNames } from './check.js';
 import { InvalidError } from './errors.js';
 import { settled } from './limit.js';
 import { builtin } from './node.js';
+import { certificates, plainText, privateKey } from './pem.js';
 
 /** Paths of PEM files, which are reloaded when they change. Node.js only. */
 export interface TLSOptions {
@@ -37,7 +38,7 @@ export function fileToken(path: string, warn: Warn): () => Promise<string> {
     if (text.trim() === '') {
       throw new Error('the file is empty');
     }
-    return parseToken(text);
+    return parseToken(plainText(text));
   });
 }
 
@@ -58,16 +59,31 @@ export function tlsContext(tls: TLSOptions, warn: Warn): () => Promise<object> {
   }
   const paths = [tls.caFile, tls.certFile, tls.keyFile];
   return reloading({ field: 'tls', paths, warn }, ([ca, cert, key]) => {
-    // Check the files here, because createSecureContext accepts empty ones, and any text as a CA.
-    if (cert === '' || key === '') {
-      throw new Error('a file is empty');
+    const options = {
+      ca: parseFile(tls.caFile, ca, certificates),
+      cert: parseFile(tls.certFile, cert, certificates),
+      key: parseFile(tls.keyFile, key, privateKey),
+    };
+    try {
+      return builtin('node:tls')!.createSecureContext(options);
+    } catch (error) {
+      const problem = `is corrupt, or does not match the first certificate in ${tls.certFile}`;
+      throw new Error(`the private key in ${tls.keyFile} ${problem}: ${(error as Error).message}`);
     }
-    if (ca !== undefined) {
-      const { X509Certificate } = builtin('node:crypto')!;
-      new X509Certificate(ca); // throws unless it is a certificate
-    }
-    return builtin('node:tls')!.createSecureContext({ ca, cert, key });
   });
+}
+
+/** Parses the text of a file, if it is configured. An error names the file. */
+function parseFile(
+  path: string | undefined,
+  text: string | undefined,
+  parse: (text: string) => string,
+): string | undefined {
+  try {
+    return text === undefined ? undefined : parse(text);
+  } catch (error) {
+    throw new Error(`${path}: ${(error as Error).message}`);
+  }
 }
 
 /**

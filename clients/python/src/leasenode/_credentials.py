@@ -9,10 +9,12 @@ from collections.abc import Callable
 
 from ._clock import now
 from ._errors import LeaseError, require
+from ._pem import decode, load_context
 
 Path = str | os.PathLike[str]
 
 MAX_TOKEN_BYTES = 16 * 1024
+TOKEN_RULE = "one line of ASCII text, of at most 16 KiB"
 TOKEN_WAIT = 1.0  # seconds to wait for the token function, before considering another call
 
 
@@ -51,11 +53,7 @@ class TLS:
         if versions == self._versions:
             return
 
-        ca, cert, key = self._paths
-        context = ssl.create_default_context(cafile=ca or None)
-        if cert:
-            context.load_cert_chain(cert, key, password="")  # never prompt
-        self._context = context
+        self._context = load_context(*self._paths)
         self._versions = versions
 
 
@@ -78,10 +76,10 @@ def adapt_unpatched(context: ssl.SSLContext) -> ssl.SSLContext:
 
 
 def parse_token(text: str, field: str) -> str:
-    """Returns a token without the white space around it, or raises INVALID."""
-    token = text.strip()
+    """Returns a token without a byte order mark or white space around it, or raises INVALID."""
+    token = text.removeprefix("\ufeff").strip()
     valid = len(text) <= MAX_TOKEN_BYTES and token.isascii() and token.isprintable()
-    require(valid, field, "one line of ASCII text, of at most 16 KiB, without a byte order mark")
+    require(valid, field, TOKEN_RULE)
     return token
 
 
@@ -90,8 +88,12 @@ def token_file(path: str) -> Callable[[], str]:
     path = os.path.abspath(path)
 
     def read() -> str:
-        with open(path, encoding="latin-1", newline="") as file:
-            return parse_token(file.read(MAX_TOKEN_BYTES + 1), f"the token in {path}")
+        field = f"the token in {path}"
+        with open(path, "rb") as file:
+            content = file.read(MAX_TOKEN_BYTES + 1)
+        require(len(content) <= MAX_TOKEN_BYTES, field, TOKEN_RULE)
+        require(b"\0" not in content, field, "saved as UTF-8, not as UTF-16 or binary")
+        return parse_token(decode(content), field)
 
     if os.path.isfile(path):  # a missing file may appear later, and a pipe can be read only once
         with contextlib.suppress(OSError):
