@@ -1,12 +1,14 @@
 package access
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/leasenode/leasenode/internal/base/flow"
 )
@@ -43,7 +45,11 @@ func Parse(text []byte) (*Policy, error) {
 		return nil, fmt.Errorf("the policy has %d bytes: it must be at most %d", len(text), MaxPolicyBytes)
 	}
 	var parsed document
-	err := decodeStrict(text, &parsed)
+	// YAML allows a byte order mark only at the start, but joined files can have several.
+	err := decodeStrict(bytes.ReplaceAll(text, []byte("\n\ufeff"), []byte("\n")), &parsed)
+	if err != nil && (!utf8.Valid(text) || bytes.Contains(text, []byte{0})) {
+		return nil, fmt.Errorf("%w (the file is not UTF-8: save it as UTF-8)", err)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -82,6 +82,29 @@ func TestInvalidPolicyIsRejectedWithItsLine(t *testing.T) {
 	}
 }
 
+func TestPolicyAsEditorsSaveIt(t *testing.T) {
+	const first, second = "rules:\n- {identities: [a], permissions: [read], keys: [k]}\n", "- {identities: [b], permissions: [admin]}\n"
+	wide := func(ascii string) string { return strings.Join(strings.Split(ascii, ""), "\x00") + "\x00" }
+	for name, saved := range map[string]string{
+		"byte order marks": "\ufeff" + first + "\ufeff" + second,
+		"CRLF":             strings.ReplaceAll(first+second, "\n", " \r\n\r\n# a comment\r\n"),
+		"UTF-16":           "\xff\xfe" + wide(first+second),
+	} {
+		p, err := access.Parse([]byte(saved))
+		if err == nil {
+			_, err = p.Explain("b", access.Requirement{Permission: access.Admin})
+		}
+		if err != nil {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+	for _, saved := range []string{wide(first), first + "\xff\xfe" + wide(second), "# Z\xfcrich\n" + first} {
+		if _, err := access.Parse([]byte(saved)); err == nil || !strings.Contains(err.Error(), "save it as UTF-8") {
+			t.Errorf("%q: got %v, want advice on the encoding", saved, err)
+		}
+	}
+}
+
 // FuzzParse checks that no policy panics, authenticates a client without credentials, or grants
 // access to everything without spelling it out.
 func FuzzParse(f *testing.F) {
