@@ -116,7 +116,7 @@ func readRun(dir string) (history.Run, []string, error) {
 	defer file.Close()
 	run, err := history.Read(file)
 	if err != nil && len(run.Ops) == 0 {
-		return run, nil, err
+		return run, nil, fmt.Errorf("%s is not JSON Lines in UTF-8, as a run writes it: %w", file.Name(), err)
 	}
 	if err != nil {
 		return run, []string{fmt.Sprintf("checked only the readable part of the history: %v", err)}, nil
