@@ -6,6 +6,10 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
+	"io"
+	"math"
+	"os"
+	"syscall"
 	"time"
 
 	"github.com/leasenode/leasenode/fsm"
@@ -54,7 +58,7 @@ type Restore struct {
 	// Keys is the number of keys in the backup.
 	Keys uint64
 
-	path      string // empty if there is no backup
+	file      *os.File // nil if there is no backup
 	backup    fsm.Backup
 	begin     *fsm.RestoreBegin
 	id        string
@@ -63,8 +67,27 @@ type Restore struct {
 
 // Prepare verifies the backup at path and plans its restore. For an invalid option it returns a
 // [*lease.InvalidError] that names the flag.
-func Prepare(path string, o Options) (*Restore, error) {
-	b, err := forEach(path, func(lease.Record) error { return nil })
+//
+// A restore reads the backup twice, so it must be a regular file; path is "-" if that is standard input. The file
+// stays open until [Restore.Close], so that replacing or deleting it does not affect the restore.
+func Prepare(path string, o Options) (_ *Restore, err error) {
+	file, err := open(path, syscall.O_NONBLOCK) // a named pipe would wait for its writer
+	if err != nil {
+		return nil, err
+	}
+	defer func() {
+		if err != nil {
+			closeInput(file)
+		}
+	}()
+	if info, err := file.Stat(); err == nil && !info.Mode().IsRegular() {
+		return nil, &lease.InvalidError{
+			Field:   "the backup",
+			Problem: fmt.Sprintf("%s is a pipe, a device or a directory", file.Name()),
+			Limit:   "a regular file, because a restore verifies all of it before it changes the cluster",
+		}
+	}
+	b, err := forEach(file.Name(), fromStart(file), func(lease.Record) error { return nil })
 	if err != nil {
 		return nil, err
 	}
@@ -74,13 +97,22 @@ func Prepare(path string, o Options) (*Restore, error) {
 	}
 	return &Restore{
 		Keys:      b.Keys,
-		path:      path,
+		file:      file,
 		backup:    b,
 		begin:     begin,
 		id:        restoreID(b, o),
 		stepBytes: cmp.Or(o.StepBytes, defaultStepBytes),
 	}, nil
 }
+
+// Close closes the backup.
+func (r *Restore) Close() {
+	if r.file != nil {
+		closeInput(r.file)
+	}
+}
+
+func fromStart(file *os.File) io.Reader { return io.NewSectionReader(file, 0, math.MaxInt64) }
 
 // PrepareEmpty plans a restore for a cluster that was lost without a backup. It has no keys, and only raises
 // the epochs and starts a hold-off. If the ID lostCluster is given, that cluster's clients accept the new one
@@ -212,15 +244,15 @@ func (r *Restore) Run(
 
 // sendRecords reads the backup a second time, and sends its records.
 func (r *Restore) sendRecords(s *sender) error {
-	if r.path == "" {
+	if r.file == nil {
 		return nil
 	}
-	again, err := forEach(r.path, s.add)
+	again, err := forEach(r.file.Name(), fromStart(r.file), s.add)
 	if err != nil {
 		return err
 	}
 	if again.Digest != r.backup.Digest {
-		return fmt.Errorf("%s has changed since it was verified", r.path)
+		return fmt.Errorf("%s has changed since it was verified", r.file.Name())
 	}
 	return s.flush()
 }

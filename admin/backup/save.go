@@ -83,21 +83,40 @@ func Verify(dest io.Writer, write func(io.Writer) error) (Summary, error) {
 	return r.summary, r.err
 }
 
-// Read verifies the backup at path and returns its summary.
+// Read verifies the backup at path, or on standard input for "-", and returns its summary.
 func Read(path string) (Summary, error) {
-	b, err := forEach(path, func(lease.Record) error { return nil })
+	file, err := open(path, 0)
+	if err != nil {
+		return Summary{}, err
+	}
+	defer closeInput(file)
+	b, err := forEach(file.Name(), file, func(lease.Record) error { return nil })
 	return summarize(b), err
 }
 
-// forEach calls each for every record of the backup at path. The records are trustworthy only if it
-// returns nil.
-func forEach(path string, each func(lease.Record) error) (fsm.Backup, error) {
-	file, err := os.Open(path)
-	if err != nil {
-		return fsm.Backup{}, fmt.Errorf("open the backup: %w", err)
+// open opens the backup at path for reading, with additional flags. For "-", it returns standard input.
+func open(path string, flags int) (*os.File, error) {
+	if path == "-" {
+		return os.Stdin, nil
 	}
-	defer func() { _ = file.Close() }() // read-only
-	b, err := fsm.ReadBackup(file, each)
+	file, err := os.OpenFile(path, os.O_RDONLY|flags, 0)
+	if err != nil {
+		return nil, fmt.Errorf("open the backup: %w", err)
+	}
+	return file, nil
+}
+
+// closeInput closes a file that [open] has returned.
+func closeInput(file *os.File) {
+	if file != os.Stdin {
+		_ = file.Close() // read-only
+	}
+}
+
+// forEach calls each for every record of the backup in r, which is the file at path. The records are trustworthy only
+// if it returns nil.
+func forEach(path string, r io.Reader, each func(lease.Record) error) (fsm.Backup, error) {
+	b, err := fsm.ReadBackup(r, each)
 	if err != nil {
 		return fsm.Backup{}, fmt.Errorf("%s: %w", path, err)
 	}

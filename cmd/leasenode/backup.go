@@ -173,9 +173,10 @@ func bytesText(n int64) string {
 
 func (a *app) backupInspectCommand() *cobra.Command {
 	return &cobra.Command{
-		Use:     "inspect FILE",
-		Short:   "Verify and describe a backup",
-		Long:    "Verify the integrity of a backup, and show its origin and a summary of its contents.",
+		Use:   "inspect FILE",
+		Short: "Verify and describe a backup",
+		Long: "Verify the integrity of a backup, and show its origin and a summary of its contents.\n" +
+			`Use "-" for standard input.`,
 		Example: "  leasenode backup inspect leasenode.backup -o json",
 		Args:    arguments{what: "FILE", min: 1, max: 1}.check,
 		RunE: a.action(func(_ context.Context, args []string) error {

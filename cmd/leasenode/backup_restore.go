@@ -55,6 +55,7 @@ backup. "leasenode status" shows the time left; "leasenode backup end-hold-off" 
 		if err != nil {
 			return err
 		}
+		defer restore.Close()
 		return a.withCluster(func(c clusterClient) error {
 			result, err := a.runRestore(ctx, c, restore)
 			if err != nil {

@@ -141,6 +141,7 @@ func (a *app) initAndRestore(ctx context.Context, file string, options backup.Op
 	if err != nil {
 		return err
 	}
+	defer restore.Close()
 	var result lease.InitResult
 	// withCluster accepts only the cluster with the ID a.clusterID. Here --cluster-id names the lost cluster, so
 	// accept any for Init, and then only the one that Init has returned.

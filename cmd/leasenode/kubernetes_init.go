@@ -43,9 +43,11 @@ func (s *releaseSetup) initialize(ctx context.Context, c clusterClient) error {
 
 	// Do not create a cluster for a restore that cannot succeed.
 	if isRestore {
-		if _, err := s.planRestore(); err != nil {
+		restore, err := s.planRestore()
+		if err != nil {
 			return err
 		}
+		restore.Close()
 	}
 	// The dry run may have waited long for other pods, so check again that this Job has not been replaced.
 	if err := s.checkCurrent(ctx); err != nil {

@@ -46,6 +46,7 @@ func (s *releaseSetup) ensureRestored(ctx context.Context, c clusterClient, stat
 	if err != nil {
 		return err
 	}
+	defer restore.Close()
 	if action == restoreRecorded {
 		// Record first, because no later attempt gets here once the restore is done.
 		if err := s.recordJump(ctx, status.ClusterID); err != nil {
