@@ -1,4 +1,5 @@
 import { configureTimer, type Limit } from './limit.js';
+import { sharedLookup } from './lookup.js';
 import { builtin, type Agent, type IncomingMessage, type Socket } from './node.js';
 
 /** A function compatible with the global `fetch`. */
@@ -36,6 +37,8 @@ export class Connections {
   backgroundLookups = 0;
   /** Is told the number of long reads while they have many connections. */
   onManyLongReads: ((count: number) => void) | undefined;
+  /** Reports whether the client knows several hosts, so that a slow lookup has alternatives. */
+  hasSeveralHosts = (): boolean => false;
   /** When a pooled connection last delivered a slow response, and so proved to be alive. */
   #slowResponseAt = -Infinity;
   /** The start time of each long read in progress, by its timeout. */
@@ -99,7 +102,7 @@ export class Connections {
     const agent = fresh ? new http.Agent({ secureContext }) : pooledAgent;
 
     const { method, headers, body, signal } = init;
-    const lookup = background ? this.#lookUpInBackground : undefined;
+    const lookup = background ? this.#lookUpInBackground : this.#lookUp;
     const [stream, head] = await new Promise<[ReadableStream, ResponseInit]>((resolve, reject) => {
       const request = http.request(url, { method, headers, signal, agent, lookup }, (message) => {
         resolve([bodyStream(message), { status: message.statusCode, headers: message.headers }]);
@@ -113,13 +116,17 @@ export class Connections {
     return new Response(stream, head);
   }
 
+  /** With one host, a second lookup is the only way around a query that was lost. */
+  readonly #lookUp: typeof sharedLookup = (...query) =>
+    this.hasSeveralHosts() ? sharedLookup(...query) : builtin('node:dns')!.lookup(...query);
+
   readonly #lookUpInBackground = (
     host: string,
     options: object,
     done: (...result: unknown[]) => void,
   ): void => {
     this.backgroundLookups++;
-    builtin('node:dns')!.lookup(host, options, (...result) => {
+    this.#lookUp(host, options, (...result) => {
       this.backgroundLookups--;
       done(...result);
     });

@@ -55,6 +55,11 @@ export class Endpoints {
     return [...new Set([...this.configured, ...this.#members.values()])];
   }
 
+  /** Whether the known endpoints differ in more than their ports. */
+  get hasSeveralHosts(): boolean {
+    return new Set(this.known.map((url) => url.replace(/:\d+$/, ''))).size > 1;
+  }
+
   get byPreference(): string[] {
     return [...this.#order];
   }

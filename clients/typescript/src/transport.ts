@@ -115,6 +115,7 @@ export class Transport {
     this.endpoints = new Endpoints(endpoints);
     this.warnings = options.warnings;
     this.connections.onManyLongReads = (count) => this.warnings.manyLongReads(count);
+    this.connections.hasSeveralHosts = () => this.endpoints.hasSeveralHosts;
     this.upkeep = new Upkeep(this, options);
   }
 
