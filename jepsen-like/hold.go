@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/base/address"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
 )
@@ -58,7 +59,7 @@ func holdCommand(env environment, running *bool) *cobra.Command {
 		},
 	}
 	flags := cmd.Flags()
-	flags.StringSliceVar(&h.endpoints, "endpoints", nil, "")
+	flags.Var(address.NewListFlag(&h.endpoints), "endpoints", "")
 	flags.StringVar(&h.name, "name", "", "")
 	flags.StringArrayVar(&h.keys, "key", nil, "")
 	flags.StringVar(&h.resource, "resource", "", "")

@@ -17,6 +17,9 @@ func (c *runConfig) plan() error {
 	if c.hasApplication() && c.hasFaultWord(string(nemesis.Partition)) {
 		words = append(slices.Clone(words), string(nemesis.PartitionOwner))
 	}
+	if len(words) == 0 {
+		return usagef("--faults is empty (unset variable?): list the faults, or use none")
+	}
 	kinds, err := nemesis.Parse(words)
 	if err != nil {
 		return usagef("--faults: %v", err)

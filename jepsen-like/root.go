@@ -118,6 +118,7 @@ inconclusive check.`,
 		},
 	}
 	s.define(cmd.Flags())
+	cmd.Flags().SetInterspersed(false) // if "--" is missing, the options of the command, such as -h, are not ours
 	cmd.AddCommand(holdCommand(env, running))
 	cmd.CompletionOptions.DisableDefaultCmd = true
 	return cmd

@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"github.com/leasenode/leasenode/internal/base/address"
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 	"github.com/leasenode/leasenode/jepsen-like/internal/service"
 )
@@ -74,7 +75,7 @@ func (s *settings) define(flags *pflag.FlagSet) {
 	flags.IntVar(&s.nodes, "nodes", 3, "number of nodes: 1, 3, 5, 7 or 9")
 	flags.DurationVar(&s.time, "time", defaultTime,
 		"duration of the run, or 85s for a service; slow recoveries and owner faults extend it")
-	flags.StringSliceVar(&s.faults, "faults", []string{"all"},
+	flags.Var(address.NewListFlag(&s.faults, "all"), "faults",
 		"faults or groups to inject, or all or none; owner for your own program")
 	flags.Uint64Var(&s.seed, "seed", 0, "seed for faults and operations (default: random)")
 	flags.Float64Var(&s.intensity, "intensity", 1.5, "average number of concurrent faults")

@@ -27,6 +27,8 @@ func TestUsage(t *testing.T) {
 		"--time soon":                           "invalid argument",
 		"--faults fire":                         `unknown fault "fire"`,
 		"--faults none,kill":                    "none cannot be combined",
+		"./app -h db":                           `put "--" before`,
+		"--faults ,":                            "--faults is empty",
 		"--intensity 0":                         "--intensity is 0",
 		"--clients -1":                          "--clients is -1",
 		"--keys 0":                              "--keys is 0",

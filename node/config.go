@@ -8,15 +8,16 @@ import (
 	"net/url"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/base/address"
 	"github.com/leasenode/leasenode/internal/base/failback"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/internal/protocol"
+	"github.com/leasenode/leasenode/internal/server/web"
 	"github.com/leasenode/leasenode/raftnet"
 )
 
@@ -138,11 +139,11 @@ type Peer struct {
 // DefaultMaxKeys returns the default key limit. A million records take a few hundred MiB.
 func DefaultMaxKeys() uint64 { return fsm.DefaultSettings().MaxKeys }
 
-// ParsePeers parses n1=host:port,n2=host:port.
+// ParsePeers parses n1=host:port,n2=host:port. Commas and white space separate the items.
 func ParsePeers(list string) ([]Peer, error) {
 	var peers []Peer
-	for item := range strings.SplitSeq(list, ",") {
-		id, addr, ok := strings.Cut(strings.TrimSpace(item), "=")
+	for _, item := range address.Items(list) {
+		id, addr, ok := strings.Cut(item, "=")
 		if !ok {
 			return nil, fmt.Errorf("%q is not of the form name=host:port", item)
 		}
@@ -211,11 +212,13 @@ func (c Config) Validate() error {
 		}
 	}
 	for _, host := range c.AllowedHosts {
-		if host == "" || strings.ContainsAny(host, "*/ ") {
+		name, _, _ := address.Split(host) // a port is optional
+		if name == "" && !address.IsHost(strings.Trim(host, "[]")) {
 			errs = append(errs, fmt.Errorf("allowed-hosts: %q must be a host name, without a scheme or a wildcard",
 				host))
 		}
 	}
+	errs = append(errs, web.ValidateOrigins(c.WebOrigins))
 	if err := c.settings().Validate(); err != nil {
 		errs = append(errs, err)
 	}
@@ -341,12 +344,8 @@ func validateAddr(flag, addr string) error {
 
 // validateListen checks a listen address, whose host is optional.
 func validateListen(flag, addr string) error {
-	_, port, err := net.SplitHostPort(addr)
-	if err != nil {
-		return fmt.Errorf("%s: %q is not host:port: %w", flag, addr, err)
-	}
-	if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
-		return fmt.Errorf("%s: the port of %q must be 1 to 65535", flag, addr)
+	if _, _, err := address.Split(addr); err != nil {
+		return fmt.Errorf("%s: %w", flag, err)
 	}
 	return nil
 }
@@ -358,7 +357,7 @@ func ValidateCollector(endpoint string) error {
 	}
 	at, err := url.Parse(endpoint)
 	isHTTP := err == nil && (at.Scheme == "http" || at.Scheme == "https")
-	hasAddress := isHTTP && at.Hostname() != "" && at.Port() != ""
+	hasAddress := isHTTP && address.IsHost(at.Hostname()) && at.Port() != ""
 	if !hasAddress || at.Path != "" {
 		return fmt.Errorf("invalid collector URL %q: use http://host:4317, or https:// for TLS", endpoint)
 	}

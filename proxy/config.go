@@ -18,6 +18,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/internal/base/address"
 	"github.com/leasenode/leasenode/internal/base/connlimit"
 	"github.com/leasenode/leasenode/internal/base/failback"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
@@ -277,10 +278,9 @@ func (c *Config) validate(rules *keys.Rules) error {
 
 // isAddress reports whether s is host:port or :port, with a port other than 0.
 func isAddress(s string) bool {
-	_, port, _ := net.SplitHostPort(s)
-	number, portErr := strconv.ParseUint(port, 10, 16)
+	_, _, err := address.Split(s)
 	_, urlErr := url.Parse("http://" + s)
-	return portErr == nil && urlErr == nil && number > 0
+	return err == nil && urlErr == nil
 }
 
 // isPath reports whether s, which must not be empty, is an absolute URL path.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/leasenode/leasenode/internal/base/address"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -39,7 +40,7 @@ exits with code 5. Each run has a unique prefix; clean up with "leasenode retire
 	}
 
 	flags := cmd.Flags()
-	flags.StringSliceVar(&plan.ops, "op", benchOps, "operations to measure: acquire, renew, release, get")
+	flags.Var(address.NewListFlag(&plan.ops, benchOps...), "op", "operations to measure: acquire, renew, release, get")
 	flags.IntVar(&plan.clients, "clients", 32, "number of concurrent callers")
 	flags.DurationVar(&plan.duration, "duration", 5*time.Second, "how long to measure each operation")
 	flags.IntVar(&plan.count, "count", 0, "requests per operation, instead of --duration")

@@ -15,6 +15,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/leasenode/leasenode/internal/base/address"
 	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/base/dirowner"
 	"github.com/leasenode/leasenode/internal/base/quote"
@@ -82,7 +83,16 @@ func (a *app) certNodeCommand(dir *string) *cobra.Command {
 			if err := protocol.ValidateMemberID(args[0]); err != nil {
 				return err
 			}
-			return a.issue(*dir, certs.Request{Name: args[0], Hosts: args[1:]}, "tls", "peer-tls")
+			hosts := address.Items(args[1:]...)
+			if len(hosts) == 0 {
+				return usagef("the list of hosts is empty: provide a DNS name or an IP address")
+			}
+			for _, host := range hosts {
+				if !address.IsHost(strings.TrimPrefix(host, "*.")) {
+					return usagef("invalid HOST %q: must be a DNS name or an IP address, without a port", host)
+				}
+			}
+			return a.issue(*dir, certs.Request{Name: args[0], Hosts: hosts}, "tls", "peer-tls")
 		}),
 	}
 }

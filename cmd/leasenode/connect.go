@@ -5,9 +5,7 @@ import (
 	"errors"
 	"io"
 	"log/slog"
-	"net"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -15,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/base/address"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -64,19 +63,33 @@ func dialCluster(endpoints []string, options ...client.Option) (clusterClient, e
 	return client, nil
 }
 
-// checkEndpoints returns an error if one of --endpoints is not host:port.
+// checkEndpoints returns an error unless --endpoints is a list of addresses.
 func (a *app) checkEndpoints() error {
-	for _, endpoint := range a.endpoints {
-		host, port, err := net.SplitHostPort(endpoint)
-		number, portErr := strconv.ParseUint(port, 10, 16)
-		validPort := portErr == nil && number != 0
-		validHost := host != "" && !strings.ContainsAny(host, "/ ")
-		if err != nil || !validPort || !validHost {
-			return usagef("invalid --endpoints %q: must be host:port with a port from 1 to 65535, such as 127.0.0.1:7201",
-				endpoint)
-		}
+	_, err := a.endpointAddresses()
+	return err
+}
+
+// endpointAddresses returns --endpoints as host:port.
+func (a *app) endpointAddresses() ([]string, error) {
+	if len(a.endpoints) == 0 {
+		return nil, usagef("invalid --endpoints: the list is empty: provide at least one host:port")
 	}
-	return nil
+	scheme := "http"
+	if a.tls.Set() {
+		scheme = "https"
+	}
+	var addrs []string
+	for _, endpoint := range a.endpoints {
+		addr, err := address.Endpoint(endpoint, scheme)
+		if err != nil {
+			return nil, usagef("invalid --endpoints %q: must be %v", endpoint, err)
+		}
+		if strings.HasPrefix(addr, ":") {
+			return nil, usagef("invalid --endpoints %q: must be host:port, but has no host (unset variable?)", endpoint)
+		}
+		addrs = append(addrs, addr)
+	}
+	return addrs, nil
 }
 
 // defaultTimeout is the default of --timeout. It allows for a very slow cluster: connecting with TLS and sending a

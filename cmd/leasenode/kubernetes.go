@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/base/address"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -54,6 +55,9 @@ It needs a quorum, never creates a cluster, and runs until it is stopped.`,
 	cmd.Flags().StringVar(&addr, "node", "127.0.0.1:7201", "client address of NODE")
 
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
+		if _, _, err := address.Split(addr); err != nil {
+			return usagef("--node: %w", err)
+		}
 		node := client.Member{ID: args[0], APIAddr: addr}
 		for {
 			err := a.converge(ctx, func(c clusterClient) error { return a.joinCluster(ctx, c, node) })

@@ -73,9 +73,6 @@ SIGHUP reloads the certificates.`,
 	markRequired(cmd, "service", "listen", "key")
 
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
-		if len(args) > 0 && cmd.ArgsLenAtDash() != 0 {
-			return usagef(`proxy requires "--" before the command`)
-		}
 		if err := checkProxiedCommand(args, c); err != nil {
 			return a.commandExit(err)
 		}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -12,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/supervisor"
+	"github.com/leasenode/leasenode/internal/base/address"
 	"github.com/leasenode/leasenode/internal/base/logqueue"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 )
@@ -79,7 +79,12 @@ func run(ctx context.Context, p process) int {
 	root.SetArgs(p.args)
 	root.SetOut(p.stdout)
 	root.SetErr(p.stderr)
-	cmd, err := root.ExecuteContextC(ctx)
+	cmd, ours, err := missingDash(root, p.args)
+	if err != nil {
+		a.args = ours
+	} else {
+		cmd, err = root.ExecuteContextC(ctx)
+	}
 	if err != nil {
 		if exit, ok := errors.AsType[*exitError](err); ok && exit.err == nil {
 			return exit.code // there is no message to print
@@ -119,7 +124,7 @@ Exit codes: 0 success, 1 failure, 2 usage error or invalid argument, 3 key is he
 		PersistentPreRunE: a.prepare,
 	}
 	flags := root.PersistentFlags()
-	flags.StringSliceVar(&a.endpoints, "endpoints", strings.Split(defaultEndpoints, ","),
+	flags.Var(address.NewListFlag(&a.endpoints, address.Items(defaultEndpoints)...), "endpoints",
 		"comma-separated node addresses")
 	flags.StringVar(&a.tls.Cert, "tls-cert", "", "path to the TLS certificate (PEM)")
 	flags.StringVar(&a.tls.Key, "tls-key", "", "path to the TLS private key (PEM)")
@@ -198,6 +203,9 @@ func (a *app) prepare(cmd *cobra.Command, _ []string) error {
 	}
 	if err := applyEnvironment(cmd, a.env); err != nil {
 		return err
+	}
+	if addrs, err := a.endpointAddresses(); err == nil { // only a command that connects reports the error
+		a.endpoints = addrs
 	}
 	a.timeoutGiven = cmd.Flags().Changed("timeout")
 	a.failFast = !waitsForCluster(cmd)

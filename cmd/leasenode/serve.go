@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -16,6 +17,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/spf13/cobra"
 
+	"github.com/leasenode/leasenode/internal/base/address"
 	"github.com/leasenode/leasenode/internal/base/parentpipe"
 	"github.com/leasenode/leasenode/node"
 )
@@ -128,13 +130,13 @@ func (o *serveOptions) define(cmd *cobra.Command) {
 	flags.StringVar(&o.config.APIListen, "api-listen", "", "listen address for clients (default: --api-addr)")
 
 	flags.StringVar(&o.cluster, "cluster", "", "initial members, including this node: n1=host:port,n2=host:port,...")
-	flags.StringSliceVar(&o.join, "join", nil, "peer addresses of an existing cluster to join")
+	flags.Var(address.NewListFlag(&o.join), "join", "peer addresses of an existing cluster to join")
 	flags.StringVar(&o.dial, "dial", "", "overrides for advertised peer addresses: n2=host:port,...")
 
 	flags.StringVar(&o.config.MetricsAddr, "metrics-addr", "",
 		"listen address for metrics, health and profiling; empty disables")
-	flags.StringSliceVar(&o.config.WebOrigins, "web-origin", nil, "CORS origins allowed to call the HTTP API")
-	flags.StringSliceVar(&o.config.AllowedHosts, "allowed-hosts", nil,
+	flags.Var(address.NewListFlag(&o.config.WebOrigins), "web-origin", "CORS origins allowed to call the HTTP API")
+	flags.Var(address.NewListFlag(&o.config.AllowedHosts), "allowed-hosts",
 		"HTTP host names to accept without TLS, besides IP addresses, localhost and the node's own")
 	flags.StringVar(&o.config.OTLPEndpoint, "otlp-endpoint", "", otlpEndpointUsage)
 
@@ -179,6 +181,9 @@ func (o *serveOptions) parse() (node.Config, error) {
 		if err != nil {
 			return node.Config{}, usagef("--cluster: %w", err)
 		}
+	}
+	if host, port, err := address.Split(o.config.APIAddr); err == nil {
+		o.config.APIAddr = net.JoinHostPort(host, port) // clients build URLs, where only IPv6 can have brackets
 	}
 	o.config.Join = o.join
 	o.config.PeerTLSMode = node.PeerTLSMode(o.peerTLSMode.value)

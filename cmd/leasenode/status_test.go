@@ -183,7 +183,7 @@ func TestStatusShowsLatencyAndProblems(t *testing.T) {
 }
 
 func TestEndpointsAreValidated(t *testing.T) {
-	for _, bad := range []string{"foo", "http://127.0.0.1:1", "", "h:0", "h:x", ":1", "a:1,,b:1", "a:1, b:1"} {
+	for _, bad := range []string{"foo", "https://127.0.0.1:1", "", " , ", "h:0", "h:x", ":1", "[a:1,b:1]", "a:1\nb"} {
 		for _, command := range []string{"get k", "status", "acquire k --owner o", "bench"} {
 			got := invocation{cluster: fakeCluster{}}.run(append(strings.Fields(command), "--endpoints", bad)...)
 			assert.Equal(t, exitUsage, got.code, command+" "+bad)

@@ -83,9 +83,11 @@ func WithTraceparent(traceparent func(ctx context.Context) string) Option {
 	return func(c *conns) { c.traceparent = traceparent }
 }
 
-// Dial returns a client for the cluster at the given endpoints. Each is a node's host:port, without
-// a scheme; the port is required. Enclose IPv6 addresses in brackets. An empty host means the local
-// machine. With [WithDialer], an endpoint is any string that the dialer accepts.
+// Dial returns a client for the cluster at the given endpoints. Each is a node's host:port, or a URL
+// without a path, whose scheme is https with [WithTLS] and otherwise http. Enclose IPv6 addresses in
+// brackets. An empty host means the local machine. A string can list several endpoints, separated by
+// commas or white space, as LEASENODE_ENDPOINTS does; empty ones are ignored. With [WithDialer], each
+// string is one endpoint, in any form that the dialer accepts.
 //
 // Dial does not wait for a connection, so it fails only for invalid arguments, with an
 // [*lease.InvalidError], for unreadable certificates, or for a malformed token. The client discovers

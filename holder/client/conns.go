@@ -4,16 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/http"
-	"strconv"
-	"strings"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/clock"
 	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/base/address"
 	"github.com/leasenode/leasenode/internal/base/logqueue"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/lease"
@@ -73,22 +72,28 @@ func newConns(endpoints []string, options []Option) (*conns, error) {
 		option(c)
 	}
 
-	if err := errors.Join(c.validateEndpoints(), c.pin.validate(), c.loadCredentials()); err != nil {
+	if err := errors.Join(c.parseEndpoints(), c.pin.validate(), c.loadCredentials()); err != nil {
 		c.end()
 		return nil, err
 	}
-	for _, addr := range endpoints { // c is not shared yet, so no lock is needed
+	for _, addr := range c.endpoints { // c is not shared yet, so no lock is needed
 		if _, err := c.linkLocked(addr, 0); err != nil {
 			return nil, errors.Join(err, c.close())
 		}
 	}
-	c.resolveAhead(endpoints)
+	c.resolveAhead(c.endpoints)
 	return c, nil
 }
 
-// validateEndpoints returns an error for the first malformed endpoint. The port is required, since
-// no node listens on gRPC's default.
-func (c *conns) validateEndpoints() error {
+// parseEndpoints replaces c.endpoints with the host:port of their items. The port is required, since no node listens
+// on gRPC's default.
+func (c *conns) parseEndpoints() error {
+	forDialer := c.dialer.custom != nil // a custom dialer has its own syntax
+	if forDialer {
+		c.endpoints = slices.DeleteFunc(slices.Clone(c.endpoints), func(addr string) bool { return addr == "" })
+	} else {
+		c.endpoints = address.Items(c.endpoints...)
+	}
 	if len(c.endpoints) == 0 {
 		return &lease.InvalidError{
 			Field:   "endpoints",
@@ -96,32 +101,22 @@ func (c *conns) validateEndpoints() error {
 			Limit:   "the addresses of one or more nodes, host:port each",
 		}
 	}
+	if forDialer {
+		return nil
+	}
 
-	for _, addr := range c.endpoints {
-		forDialer := c.dialer.custom != nil && addr != "" // a custom dialer has its own syntax
-		if !forDialer && !isHostPort(addr) {
-			return &lease.InvalidError{
-				Field:   "endpoints",
-				Problem: fmt.Sprintf("has %.80q", addr),
-				Limit:   "host:port each, with a port from 1 to 65535, as in 10.0.0.1:7201",
-			}
+	scheme := "http"
+	if c.dialer.tls.Set() {
+		scheme = "https"
+	}
+	for i, endpoint := range c.endpoints {
+		addr, err := address.Endpoint(endpoint, scheme)
+		if err != nil {
+			return &lease.InvalidError{Field: "endpoints", Problem: fmt.Sprintf("has %.80q", endpoint), Limit: err.Error()}
 		}
+		c.endpoints[i] = addr
 	}
 	return nil
-}
-
-// isHostPort reports whether addr has the form host:port. The port is a number or the name of a service.
-func isHostPort(addr string) bool {
-	_, port, err := net.SplitHostPort(addr)
-	if err != nil || strings.ContainsAny(addr, "/ ") {
-		return false
-	}
-	isName := strings.Trim(port, "0123456789") != ""
-	if isName {
-		return true
-	}
-	number, err := strconv.ParseUint(port, 10, 16)
-	return err == nil && number != 0
 }
 
 // resolveAhead looks up addrs in the background, to fill the DNS cache. The client may first connect to a node

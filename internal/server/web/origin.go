@@ -20,6 +20,12 @@ type origins struct {
 	csrf    *http.CrossOriginProtection
 }
 
+// ValidateOrigins returns the error that [New] would return for these [Config.Origins].
+func ValidateOrigins(trusted []string) error {
+	_, err := newOrigins(trusted)
+	return err
+}
+
 func newOrigins(trusted []string) (*origins, error) {
 	o := &origins{trusted: trusted, csrf: http.NewCrossOriginProtection()}
 	for _, origin := range trusted {

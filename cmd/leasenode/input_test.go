@@ -1,0 +1,97 @@
+package main
+
+import (
+	"bytes"
+	"strings"
+	"testing"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+	"github.com/stretchr/testify/assert"
+
+	"github.com/leasenode/leasenode/holder/client"
+)
+
+func TestOptionsOfTheUsersCommandAreNotOurs(t *testing.T) {
+	for _, ours := range []string{
+		"lock k", "lock --quiet k --ttl 1s", "-o table lock --ttl=1s k -otable", "lock k --owner --",
+		"database exec s/k --sqlite dir", "proxy", "proxy --no-balance --key main",
+	} {
+		for _, theirs := range []string{"", "-h db", "--help", "-v", "-o json", "--timeout soon", "-h -- x"} {
+			got := invocation{}.run(strings.Fields(ours + " ./dump " + theirs)...)
+			assert.Equal(t, exitUsage, got.code, "%s ./dump %s", ours, theirs)
+			assert.Contains(t, got.stderr, `requires "--" before the command`, "%s ./dump %s", ours, theirs)
+			assert.Empty(t, got.stdout)
+		}
+	}
+	for _, args := range []string{"lock -h", "lock k --help", "lock k -h -- ls", "database exec s/k -h", "proxy -h ./app"} {
+		got := invocation{}.run(strings.Fields(args)...)
+		assert.Equal(t, exitOK, got.code, args)
+		assert.Contains(t, got.stdout, "Usage:", args)
+	}
+}
+
+func TestEndpointsAreReadAsAList(t *testing.T) {
+	const list = " a:1,\r\nhttp://b:2/ c:3,"
+	for _, p := range []process{{args: []string{"--endpoints", list}}, {env: []string{"LEASENODE_ENDPOINTS=" + list}}} {
+		var dialed []string
+		p.args = append(p.args, "settings", "get")
+		p.stdout, p.stderr = new(bytes.Buffer), new(bytes.Buffer)
+		p.dial = func(endpoints []string, _ ...client.Option) (clusterClient, error) {
+			dialed = endpoints
+			return fakeCluster{}, nil
+		}
+		assert.Equal(t, exitOK, run(t.Context(), p), p.stderr)
+		assert.Equal(t, []string{"a:1", "b:2", "c:3"}, dialed)
+	}
+	got := invocation{env: []string{"LEASENODE_ENDPOINTS=, "}}.run("status")
+	assert.Equal(t, exitUsage, got.code, "a list without items does not select the default")
+}
+
+// The lists of pflag drop every line but the first.
+func TestEveryListFlagSplitsAlike(t *testing.T) {
+	a := &app{output: newChoice("table", "json")}
+	eachCommand(a.rootCommand(), func(cmd *cobra.Command) {
+		cmd.NonInheritedFlags().VisitAll(func(f *pflag.Flag) {
+			if f.Value.Type() == "stringSlice" {
+				assert.NoError(t, f.Value.Set("a, b\nc,"))
+				assert.Equal(t, []string{"a", "b", "c"}, f.Value.(pflag.SliceValue).GetSlice(), f.Name)
+			}
+		})
+	})
+}
+
+func TestUnusableInputIsRejectedWhereItEnters(t *testing.T) {
+	dir := t.TempDir()
+	// Without --cluster, no node starts even if the value is accepted.
+	serve := []string{"serve", "--id", "n1", "--data-dir", dir, "--peer-addr", "127.0.0.1:1", "--api-addr", "127.0.0.1:2"}
+	for flag, value := range map[string]string{
+		"api-addr":      "10.0.0.1 172.17.0.1:7201",
+		"peer-addr":     "10.0.0.1 :7101",
+		"join":          "'a:1'",
+		"dial":          "n2=a,b:1",
+		"allowed-hosts": `"a,b"`,
+		"web-origin":    "example.org",
+		"otlp-endpoint": "http://a,b:4317",
+	} {
+		got := invocation{}.run(append(serve[:len(serve):len(serve)], "--"+flag, value)...)
+		assert.Equal(t, exitUsage, got.code, flag)
+		assert.Contains(t, got.stderr, flag+": ")
+	}
+	for args, want := range map[string]string{
+		"cert node n1 a:7201 --dir DIR":        "invalid HOST",
+		"kubernetes join n1 --node a":          "--node",
+		"database import s/k - --sqlite DIR":   "regular file",
+		"database import s/k DIR --sqlite DIR": "regular file",
+		"database export s/k - --sqlite DIR":   "regular file",
+		"init --restore DIR":                   "regular file",
+	} {
+		words := strings.Fields(args)
+		for i := range words {
+			words[i] = strings.Replace(words[i], "DIR", dir, 1)
+		}
+		got := invocation{}.run(words...)
+		assert.Equal(t, exitUsage, got.code, args)
+		assert.Contains(t, got.stderr, want, args)
+	}
+}
