@@ -1,3 +1,4 @@
+import { endpointURL, listItems } from './addresses.js';
 import { checkClusterId, checkNames } from './check.js';
 import { systemClock, type Clock } from './clock.js';
 import { Connections, type Fetch } from './connections.js';
@@ -74,6 +75,7 @@ export function withEnvironment(options: ClientOptions): ClientOptions {
   }
 
   const env = (name: string): string | undefined => nodeProcess().env?.[name] || undefined;
+  const endpoints = env('LEASENODE_ENDPOINTS');
   const tls = {
     caFile: env('LEASENODE_TLS_CA'),
     certFile: env('LEASENODE_TLS_CERT'),
@@ -81,10 +83,7 @@ export function withEnvironment(options: ClientOptions): ClientOptions {
   };
   return {
     ...options,
-    endpoints: env('LEASENODE_ENDPOINTS')
-      ?.split(',')
-      .map((endpoint) => endpoint.trim())
-      .filter(Boolean),
+    endpoints: endpoints === undefined ? undefined : [endpoints],
     clusterId: options.clusterId ?? env('LEASENODE_CLUSTER_ID'),
     timeoutMs: options.timeoutMs ?? parseTimeout(env('LEASENODE_TIMEOUT')),
     tokenFile:
@@ -142,7 +141,8 @@ export function newTransport(options: ClientOptions): Transport {
 function endpointURLs({ endpoints, tls, token, tokenFile }: ClientOptions): string[] {
   const scheme = tls || token || tokenFile ? 'https://' : 'http://';
   const limit = `one or more node addresses, such as ["${scheme}10.0.0.1:7201"]`;
-  if (!Array.isArray(endpoints) || endpoints.length === 0) {
+  const items = Array.isArray(endpoints) ? listItems(endpoints.map(String).join()) : [];
+  if (items.length === 0) {
     throw new InvalidError(
       'endpoints',
       endpoints === undefined
@@ -151,14 +151,11 @@ function endpointURLs({ endpoints, tls, token, tokenFile }: ClientOptions): stri
       limit,
     );
   }
-  return endpoints.map((endpoint) => {
-    const isHostPort = /^[^/]+:\d+$/.test(endpoint);
-    const url = isHostPort ? scheme + endpoint : String(endpoint);
-    const isBaseURL = /^https?:\/\/[^/?#]+[^?#]*$/.test(url) && URL.canParse(url);
-    const lacksTLS = tls && !url.startsWith(scheme);
-    if (!isBaseURL || lacksTLS) {
+  return items.map((endpoint) => {
+    const url = endpointURL(endpoint, scheme);
+    if (url === undefined || (tls && !url.startsWith(scheme))) {
       throw new InvalidError('endpoints', `has ${JSON.stringify(endpoint)}`, limit);
     }
-    return url.replace(/\/+$/, '');
+    return url;
   });
 }

@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from ssl import SSLContext
 from typing import Self
 
+from ._addresses import parse_endpoints
 from ._call import Call
 from ._credentials import TLS, Path, Token, token_file
 from ._errors import MAX_KEY_BYTES, is_utf8, require, require_text
@@ -37,29 +38,6 @@ def parse_timeout(text: str) -> float:
     require(valid, "LEASENODE_TIMEOUT", "a duration such as 500ms or 1m30s")
     parts = re.findall(DURATION_PART, text)
     return sum(float(number) * SECONDS_PER_UNIT[unit] for number, unit in parts)
-
-
-def parse_endpoints(endpoints: str | Sequence[str], scheme: str) -> list[str]:
-    """Returns the URLs of a list, or a comma-separated string, of URLs and host:port addresses."""
-    if isinstance(endpoints, str):
-        endpoints = endpoints.split(",")
-    urls = []
-    for endpoint in endpoints:
-        address = endpoint.strip()
-        if "://" in address:
-            urls.append(address)
-        elif address:
-            urls.append(f"{scheme}://{address}")
-
-    valid = urls and all(re.fullmatch(r"https?://[^/?#\s][^?#\s]*", url) for url in urls)
-    require(
-        valid,
-        "endpoints",
-        'addresses such as ["http://10.0.0.1:7201"], given here or in LEASENODE_ENDPOINTS',
-    )
-    schemes_match = all(url.startswith(scheme) for url in urls)
-    require(schemes_match, "endpoints", "https URLs with TLS or a token")
-    return urls
 
 
 class Client:
