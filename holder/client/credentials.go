@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"sync/atomic"
 
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
@@ -22,8 +23,8 @@ type TLSFiles struct{ Cert, Key, CA string }
 
 // WithTokenFile authenticates with the bearer token in a file instead of a client certificate. It
 // requires [WithTLS]. The file is reread so that the token can be rotated, and calls fail if it is
-// unreadable. It must have one line and at most 16 KiB; otherwise [Dial] and calls fail. An empty path
-// means no token.
+// unreadable. It must have one line and at most 16 KiB; otherwise [Dial] fails, or a running client
+// logs an error and keeps its previous token. An empty path means no token.
 func WithTokenFile(path string) Option {
 	if path == "" {
 		return func(c *conns) { c.dialer.token = nil }
@@ -40,17 +41,35 @@ func WithToken(token string) Option {
 type tokenSource struct {
 	path  string
 	fixed string // used if path is empty
+	// onReloadError is called when the file becomes invalid, so that the previous token stays in use.
+	onReloadError func(error)
+
+	previous atomic.Pointer[string] // the last valid token in the file
+	stale    atomic.Bool            // the file has been invalid since then
 }
 
-func (s tokenSource) read() (string, error) {
+func (s *tokenSource) read() (string, error) {
 	if s.path == "" {
 		return smallfile.ParseToken([]byte(s.fixed))
 	}
-	return smallfile.ReadToken(s.path)
+	token, err := smallfile.ReadToken(s.path)
+	if err == nil {
+		s.previous.Store(&token)
+		s.stale.Store(false)
+		return token, nil
+	}
+	previous := s.previous.Load()
+	if previous == nil || !errors.Is(err, smallfile.ErrRejected) {
+		return "", err
+	}
+	if reported := s.stale.Swap(true); !reported {
+		s.onReloadError(err)
+	}
+	return *previous, nil
 }
 
 // check rejects a token that no call could send. A missing file may yet appear, and a pipe can be read only once.
-func (s tokenSource) check() error {
+func (s *tokenSource) check() error {
 	if info, err := os.Stat(s.path); err == nil && !info.Mode().IsRegular() {
 		return nil
 	}
@@ -61,7 +80,7 @@ func (s tokenSource) check() error {
 }
 
 // GetRequestMetadata implements [credentials.PerRPCCredentials].
-func (s tokenSource) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
+func (s *tokenSource) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
 	token, err := s.read()
 	if err != nil {
 		return nil, fmt.Errorf("read client token: %w", err)
@@ -70,7 +89,7 @@ func (s tokenSource) GetRequestMetadata(context.Context, ...string) (map[string]
 }
 
 // RequireTransportSecurity implements [credentials.PerRPCCredentials].
-func (tokenSource) RequireTransportSecurity() bool { return true }
+func (*tokenSource) RequireTransportSecurity() bool { return true }
 
 // WithTLS enables TLS, which is mutual if files includes a client certificate. Each node's
 // certificate must be valid for the host of its endpoint. [Dial] fails if the files cannot be read.
@@ -96,6 +115,9 @@ func (c *conns) loadCredentials() error {
 		return err
 	}
 	if c.dialer.token != nil {
+		c.dialer.token.onReloadError = func(err error) {
+			c.availability.Log.Error("the token file is invalid; keeping the previous token", "error", err)
+		}
 		if err := c.dialer.token.check(); err != nil {
 			return err
 		}

@@ -57,6 +57,22 @@ func (table fileTable) write(t *testing.T, file string, c fileCase) (path string
 	return path
 }
 
+func TestInvalidTokenFileKeepsThePreviousToken(t *testing.T) {
+	var reports []error
+	source := &tokenSource{
+		path:          filepath.Join(t.TempDir(), "token"),
+		onReloadError: func(err error) { reports = append(reports, err) },
+	}
+	for _, step := range [][2]string{{"a", "a"}, {"b\x00", "a"}, {"b\nb", "a"}, {"c", "c"}} {
+		require.NoError(t, os.WriteFile(source.path, []byte(step[0]), 0o600))
+		token, err := source.read()
+		require.NoError(t, err)
+		require.Equal(t, step[1], token)
+	}
+	require.Len(t, reports, 1)
+	require.ErrorContains(t, reports[0], source.path)
+}
+
 // Nodes, proxies and the CLI load their files with the same code.
 func TestFilesAsUsersSaveThem(t *testing.T) {
 	text, err := os.ReadFile("../../clients/testdata/files.json")
@@ -75,7 +91,7 @@ func TestFilesAsUsersSaveThem(t *testing.T) {
 		for _, file := range c.Files {
 			t.Run(c.Name+"/"+file, func(t *testing.T) {
 				path := table.write(t, file, c)
-				files, token := clean, tokenSource{fixed: "secret"}
+				files, token := clean, &tokenSource{fixed: "secret"}
 				*map[string]*string{"ca": &files.CA, "cert": &files.Cert, "key": &files.Key, "token": &token.path}[file] = path
 				got, err := tlsfiles.Open(files, nil)
 				err = cmp.Or(err, token.check())

@@ -1,5 +1,6 @@
 """Loads the files of clients/testdata/files.json, which explains its fields."""
 
+import asyncio
 import base64
 import contextlib
 import json
@@ -13,7 +14,7 @@ from typing import Any
 from unittest import mock
 
 from leasenode import LeaseError, _pem
-from leasenode._credentials import TLS, token_file
+from leasenode._credentials import TLS, Token, token_file
 
 TABLE = json.loads((Path(__file__).parents[2] / "testdata/files.json").read_bytes())
 
@@ -75,6 +76,16 @@ class FilesTest(unittest.TestCase):
         self.write("saved", content("ca", {"text": "{other}x{root}"}))
         warnings: list[str] = []
         self.handshake(tls.context(warnings.append))
+        self.assertIn(path, warnings[0])
+
+    def test_invalid_token_file_keeps_the_previous_token(self) -> None:
+        path = self.write("token", b"a")
+        warnings: list[str] = []
+        token = Token(token_file(path), warnings.append)
+        for data, want in (b"b\0", "a"), (b"b\0", "a"), (b"c", "c"):
+            self.write("token", data)
+            self.assertEqual(asyncio.run(token.header()), {"Authorization": f"Bearer {want}"})
+        self.assertEqual(len(warnings), 1)
         self.assertIn(path, warnings[0])
 
     def test_copy_without_memfd_is_removed(self) -> None:

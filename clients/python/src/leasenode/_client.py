@@ -163,9 +163,8 @@ class Client:
         # Stop the threads if the application drops the client without closing it.
         finalizer = weakref.finalize(self, runtime.close_when_idle)
         finalizer.atexit = False
-        return Transport(
-            runtime, endpoints, identity, self._tls, Token(self._token), self._fixed_endpoints
-        )
+        token = Token(self._token, runtime.warn)
+        return Transport(runtime, endpoints, identity, self._tls, token, self._fixed_endpoints)
 
     async def _get(self, key: str) -> Record:
         require_text(key, "key", MAX_KEY_BYTES)

@@ -83,22 +83,40 @@ def parse_token(text: str, field: str) -> str:
     return token
 
 
-def token_file(path: str) -> Callable[[], str]:
-    """Returns a function that reads a token file, so that each attempt sees the current token."""
-    path = os.path.abspath(path)
+class TokenFile:
+    """Reads a token file at each call. While its content is invalid, the previous token stays."""
 
-    def read() -> str:
-        field = f"the token in {path}"
-        with open(path, "rb") as file:
+    def __init__(self, path: str) -> None:
+        self._path = os.path.abspath(path)
+        self._previous: str | None = None
+        self.problem = ""  # why the previous token is in use
+
+    def __call__(self) -> str:
+        try:
+            self._previous = self._read()
+            self.problem = ""
+        except LeaseError as error:
+            if self._previous is None:
+                raise
+            self.problem = str(error)
+        return self._previous
+
+    def _read(self) -> str:
+        field = f"the token in {self._path}"
+        with open(self._path, "rb") as file:
             content = file.read(MAX_TOKEN_BYTES + 1)
         require(len(content) <= MAX_TOKEN_BYTES, field, TOKEN_RULE)
         require(b"\0" not in content, field, "saved as UTF-8, not as UTF-16 or binary")
         return parse_token(decode(content), field)
 
+
+def token_file(path: str) -> TokenFile:
+    """Returns the source for a token file, or raises INVALID if it has no valid token."""
+    source = TokenFile(path)
     if os.path.isfile(path):  # a missing file may appear later, and a pipe can be read only once
         with contextlib.suppress(OSError):
-            read()
-    return read
+            source()
+    return source
 
 
 class Token:
@@ -108,8 +126,12 @@ class Token:
     requests share one call. If that call takes long, another starts, and the first result wins.
     """
 
-    def __init__(self, source: str | Callable[[], str]) -> None:
+    def __init__(
+        self, source: str | Callable[[], str], warn: Callable[[str], None] = lambda _: None
+    ) -> None:
         self._source = source
+        self._warn = warn
+        self._reported = ""  # the latest problem of a token file
         self._calls: list[asyncio.Future[str]] = []
         self._began = -math.inf  # when the latest call began
 
@@ -122,6 +144,10 @@ class Token:
             token = parse_token(token, "token")
         except Exception as error:
             raise LeaseError("UNAVAILABLE", f"cannot get a token: {error}") from error
+        if isinstance(self._source, TokenFile) and self._source.problem != self._reported:
+            self._reported = self._source.problem
+            if self._reported:
+                self._warn(f"the previous token stays in use: {self._reported}")
         return {"Authorization": f"Bearer {token}"} if token else {}
 
     async def _call(self, function: Callable[[], str]) -> str:
