@@ -35,7 +35,8 @@ func missingDash(root *cobra.Command, args []string) (cmd *cobra.Command, ours [
 			}
 			continue
 		}
-		if seen++; seen > len(operands) {
+		seen++
+		if seen > len(operands) {
 			name := strings.TrimPrefix(cmd.CommandPath(), "leasenode ")
 			usage := strings.Join(append([]string{name}, operands...), " ")
 			return cmd, args[:i], usagef(`%s requires "--" before the command: %s -- COMMAND [ARG...]`, name, usage)

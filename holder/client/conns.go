@@ -112,7 +112,8 @@ func (c *conns) parseEndpoints() error {
 	for i, endpoint := range c.endpoints {
 		addr, err := address.Endpoint(endpoint, scheme)
 		if err != nil {
-			return &lease.InvalidError{Field: "endpoints", Problem: fmt.Sprintf("has %.80q", endpoint), Limit: err.Error()}
+			problem := fmt.Sprintf("has %.80q", endpoint)
+			return &lease.InvalidError{Field: "endpoints", Problem: problem, Limit: err.Error()}
 		}
 		c.endpoints[i] = addr
 	}
