@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -227,6 +228,14 @@ func (p *page) screenshot(path string) {
 	}
 	if err := os.WriteFile(path, image, 0o644); err != nil {
 		p.t.Fatal(err)
+	}
+}
+
+// capture saves a screenshot with this name, if the -screenshots flag is set.
+func (p *page) capture(name string) {
+	p.t.Helper()
+	if *screenshots != "" {
+		p.screenshot(filepath.Join(*screenshots, name+".png"))
 	}
 }
 

@@ -1,6 +1,7 @@
 package browsertest
 
 import (
+	"fmt"
 	"io"
 	"log"
 	"net/http"
@@ -75,7 +76,13 @@ func TestPageReloadsWithoutLeader(t *testing.T) {
 	c.Kill(third) // so that the election lasts
 	c.Kill(leader)
 	p.do("reload", chromedp.Reload())
-	p.awaitText("#trouble", "no leader")
+	p.awaitText("#trouble", "This node is up, but has no quorum and no leader")
+	p.awaitText("#summary", "1 of 3 nodes up")
+	p.goTo("#/cluster?key=orders%2F7")
+	p.awaitText(fmt.Sprintf(".members tbody tr:nth-child(%d)", node+1), "up, no quorum")
+	p.awaitText(fmt.Sprintf(".members tbody tr:nth-child(%d)", third+1), "unreachable")
+	p.awaitText(".tiles", "not compared")
+	p.capture("no-quorum")
 	c.Start(third)
 	p.awaitText(".now.held", "worker-1")
 	p.awaitText(".epochs", "current")

@@ -177,6 +177,7 @@ func TestPageEscapesClientInput(t *testing.T) {
 	r.Owner = "p" + attack
 	c.acquire(r)
 	c.waits(r.Key, "w"+attack, time.Hour)
+	c.release(c.hold("<img src=x onerror=window.attacked=1>", "o")) // the search below offers this free key
 	p := open(t, c.urls[0], desktop())
 	p.awaitText(".by-key .key", attack)
 	p.awaitText(".by-key .owner", "p"+attack)

@@ -77,9 +77,16 @@ func TestPageRespectsTokenPermissions(t *testing.T) {
 	}
 	attach(t, holder, granted.Record, time.Hour)
 
-	p := open(t, "https://"+addr+"/", desktop())
+	// On a phone, the details of a key must not cover the banner.
+	p := open(t, "https://"+addr+"/#/leases?key=orders%2F7", phone())
 	p.click("#trouble button", "Enter token…")
 	p.press(token + "\r")
+	p.awaitText(".now.held", "worker-1")
+	p.awaitText(".epochs", "current")
+	p.awaitText("#trouble button", "Enter token…") // for one with more permissions
+	p.capture("token-phone")
+	p.click("#details button", "×")
+	p.await("the details are closed", "document.querySelector('#details').hidden")
 	p.awaitText("#trouble", "Enter a prefix that you have permission to read")
 	p.do("look at the prefix", chromedp.Focus("#prefix"))
 	p.press("orders/\r")
@@ -94,6 +101,9 @@ func TestPageRespectsTokenPermissions(t *testing.T) {
 	p.awaitText(".count", "Cannot list sessions")
 	p.click("#views a", "Leases")
 	p.awaitText(".by-key .left", "held")
+	p.click(".choice-bar label", "Expiring")
+	p.awaitText(".empty", "some are not checked")
+	p.click(".choice-bar label", "Held")
 	p.click(".by-key .key", "7")
 	p.awaitText(".now", "left")
 

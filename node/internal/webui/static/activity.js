@@ -2,8 +2,8 @@
 // to another owner than the key's previous one.
 import { keyCell, nameCell, textCell } from './cells.js';
 import { h, setText } from './dom.js';
-import { choice, findField, found } from './filters.js';
-import { counted, span, timeOfDay } from './format.js';
+import { choice, findField, found, prefixField } from './filters.js';
+import { counted, isolated, span, timeOfDay } from './format.js';
 import { go, route } from './route.js';
 import { Table } from './table.js';
 
@@ -16,10 +16,14 @@ const isHandoff = (event) => event.from !== null;
 
 function eventText(event) {
   if (isHandoff(event)) return 'handed off';
+  if (event.isEvicted && ['released', 'expired'].includes(event.kind)) {
+    return `evicted, ${event.kind}`;
+  }
   return names[event.kind] ?? event.kind;
 }
 
-const ownerText = (event) => (isHandoff(event) ? `${event.from} → ${event.owner}` : event.owner);
+const ownerText = (event) =>
+  isHandoff(event) ? `${isolated(event.from)} → ${isolated(event.owner)}` : event.owner;
 
 const gapText = (event) => (event.gap === null ? '' : `${span(event.gap)}, ${event.how}`);
 
@@ -28,6 +32,7 @@ export class ActivityView {
   element;
   #getEvents;
   #find = findField('Find a key or owner');
+  #prefix = prefixField();
   #count = h('p', { class: 'count' });
   #empty = h('div', { class: 'empty', hidden: true }, h('p', {}));
   #switch = choice(
@@ -60,7 +65,14 @@ export class ActivityView {
     this.element = h(
       'section',
       { class: 'view activity', 'aria-label': 'Activity' },
-      h('div', { class: 'tools' }, this.#find, this.#switch.element, this.#count),
+      h(
+        'div',
+        { class: 'tools' },
+        this.#find,
+        this.#prefix.element,
+        this.#switch.element,
+        this.#count,
+      ),
       h('div', { class: 'holder' }, this.#table.element, this.#empty),
     );
   }
@@ -77,19 +89,21 @@ export class ActivityView {
   tick() {}
 
   update() {
-    const { events: filter, find, key } = route();
+    const { events: filter, find, prefix, key } = route();
     if (this.#find.value !== find) this.#find.value = find;
+    this.#prefix.set(prefix);
     this.#switch.set(filter);
 
-    const { list } = this.#getEvents();
+    const { list, caveat } = this.#getEvents();
     const shown = filter === 'all' ? list : list.filter(isHandoff);
     const rows = found(shown, find).toReversed();
 
     const noun = filter === 'all' ? 'event' : 'handoff';
     const since = list.length > 0 ? `, since ${timeOfDay(list[0].wallTime)}` : '';
-    setText(this.#count, counted(rows.length, noun) + since);
-    setText(this.#empty.firstChild, find === '' ? `No recent ${noun}s.` : `No matching ${noun}s.`);
-    this.#empty.hidden = rows.length > 0;
+    setText(this.#count, counted(rows.length, noun) + since + (caveat && `; ${caveat}`));
+    const isFiltered = find !== '' || prefix !== '';
+    setText(this.#empty.firstChild, isFiltered ? `No matching ${noun}s.` : `No recent ${noun}s.`);
+    this.#empty.hidden = rows.length > 0 || caveat !== '';
 
     const selected = rows.find((event) => event.key === key);
     this.#table.show(rows, selected?.id ?? null);

@@ -6,6 +6,15 @@ const TOKEN = 'leasenode-token';
 /** How long a call may take. */
 const TIMEOUT_MS = 15_000;
 
+/** How long a call is pending before it is taken to wait for a free connection. */
+const STUCK_MS = 1500;
+
+/**
+ * Has a 'stuck' event for each such call. Over HTTP/1.1 a browser opens 6 connections to a host, for
+ * all its windows together, and the watches of a few windows take them all.
+ */
+export const calls = new EventTarget();
+
 /** An error response. */
 export class Rejection extends Error {
   constructor(status, { reason, message, record, metadata }) {
@@ -80,11 +89,12 @@ export async function post(path, body) {
 }
 
 async function send(url, options) {
+  const timer = setInterval(() => calls.dispatchEvent(new Event('stuck')), STUCK_MS);
   const response = await fetch(url, {
     ...options,
     cache: 'no-store',
     signal: AbortSignal.timeout(TIMEOUT_MS),
-  });
+  }).finally(() => clearInterval(timer));
   if (!response.ok) throw await rejectionOf(response);
   return response.json();
 }

@@ -7,7 +7,7 @@ import { ActivityView } from './activity.js';
 import { showRestore, showTrouble } from './banners.js';
 import { ClusterView } from './cluster.js';
 import { Details } from './details.js';
-import { promptToken, showHelp } from './dialog.js';
+import { closeDialogs, promptToken, showHelp } from './dialog.js';
 import { byId } from './dom.js';
 import { Events } from './events.js';
 import { showFreshness, showLinks, showSummary } from './header.js';
@@ -20,8 +20,8 @@ import { SessionsView } from './sessionsview.js';
 import { StatusPoller } from './status.js';
 import { UpdateThrottle } from './throttle.js';
 
-/** The status polling interval, by view. */
-const STATUS_MS = { cluster: 2000, other: 5000 };
+/** The status polling interval, by view. It leaves time for a slow response before STALE_MS. */
+const STATUS_MS = { cluster: 2000, other: 3000 };
 
 /** How often countdowns are redrawn. */
 const TICK_MS = 250;
@@ -30,7 +30,8 @@ const TICK_MS = 250;
  * The page: its header, its notices, the details panel, and one view at a time.
  *
  * A view has an element and four methods. update() renders changed data, tick() redraws
- * countdowns, focus() moves to the search field, and close() frees what the view uses.
+ * countdowns, focus() moves to the search field, and close() frees what the view uses. A view
+ * with a watch of its own has it in `watch`, so that the page can report when it is stale.
  */
 class App {
   #leases = null;
@@ -49,7 +50,10 @@ class App {
   #updates = new UpdateThrottle(() => this.#view.update());
 
   start() {
-    addEventListener('hashchange', () => this.#showRoute());
+    addEventListener('hashchange', () => {
+      closeDialogs(); // they belong to the page that the user has left
+      this.#showRoute();
+    });
     addEventListener('keydown', (event) => this.#handleShortcut(event));
     byId('help').addEventListener('click', () => this.#help());
     document.addEventListener('visibilitychange', () => {
@@ -66,6 +70,7 @@ class App {
     // Only these two parts of the route determine which keys are watched.
     const scope = JSON.stringify([prefix, show === 'all']);
     if (scope !== this.#scope) this.#watch(scope, { prefix, withFree: show === 'all' });
+    this.#leases.ttls.cancel(); // the view asks again for those that it still needs
     if (view !== this.#viewName) this.#openView(view);
     showLinks(view, prefix);
     if (key !== this.#detailsKey) this.#openDetails(key);
@@ -83,16 +88,16 @@ class App {
     const events = new Events();
     this.#events = events;
 
-    let hasLookedBack = false;
+    let listings = 0;
     const leases = new Leases(
       { prefix, withFree },
       {
         onEvents: (news) => events.add(news),
         onChange: () => {
           if (leases !== this.#leases) return; // this watch has been replaced
-          // Once the leases are loaded, also load earlier events, for the activity view.
-          if (leases.isListed && !hasLookedBack) {
-            hasLookedBack = true;
+          // Each listing stands for events that the watch has not sent, so load those as well.
+          if (leases.listings !== listings) {
+            listings = leases.listings;
             events.lookBack(leases.position, prefix, () => this.#updates.schedule());
           }
           this.#updates.schedule();
@@ -104,7 +109,11 @@ class App {
 
   #openView(name) {
     const views = {
-      leases: () => new LeasesView(() => this.#leases),
+      leases: () =>
+        new LeasesView(
+          () => this.#leases,
+          () => this.#updates.schedule(),
+        ),
       activity: () => new ActivityView(() => this.#events),
       sessions: () => new SessionsView(() => this.#leases.sessions),
       services: () =>
@@ -112,12 +121,7 @@ class App {
           () => this.#leases,
           () => this.#updates.schedule(),
         ),
-      cluster: () =>
-        new ClusterView({
-          status: () => this.#status.latest,
-          age: () => this.#status.clock.age,
-          refresh: () => this.#status.read(),
-        }),
+      cluster: () => new ClusterView(this.#status),
     };
     this.#view?.close();
     this.#viewName = name;
@@ -155,20 +159,16 @@ class App {
     if (this.#updates.isCheap) this.#updates.schedule();
     this.#view.tick();
     this.#details?.tick();
-    showFreshness(this.#leases);
-    showTrouble({
-      leases: this.#leases,
-      status: this.#status.latest,
-      statusError: this.#status.error,
-      onEnterToken: () => this.#promptToken(),
-    });
+    const watches = [this.#leases, this.#view.watch].filter(Boolean);
+    showFreshness(watches, this.#status);
+    showSummary(this.#status);
+    showTrouble({ watches, status: this.#status, onEnterToken: () => this.#promptToken() });
     this.#news.show();
   }
 
   #showStatus() {
-    showSummary(this.#status.latest);
+    showSummary(this.#status);
     showRestore(this.#status.latest);
-    byId('summary').classList.toggle('old', this.#status.error !== null);
     this.#updates.schedule();
   }
 

@@ -2,6 +2,7 @@
 import { Rejection } from './api.js';
 import { byId, h, replaceIfChanged, setText } from './dom.js';
 import { duration } from './format.js';
+import { isUp, leaderlessText, votersOf } from './health.js';
 
 /** Warns, in every view, that a restore keeps the cluster from granting leases. */
 export function showRestore(status) {
@@ -27,64 +28,95 @@ export function showRestore(status) {
   if (left > 0) setText(banner.querySelector('span'), duration(left));
 }
 
-/** Explains why the data is stale; '' if it is not. */
-function troubleText({ clock, watchState }, status) {
-  const notResponding = 'This node is not responding. Try another node:';
+const NOT_RESPONDING = 'This node is not responding.';
+
+/** Explains why a watch, a Leases, is stale; '' if it is not. */
+function watchTrouble({ clock, watchState }, isNodeResponding) {
+  const stalled = isNodeResponding ? 'The leases are not being updated.' : NOT_RESPONDING;
   switch (watchState.kind) {
     case 'working': {
       const isLoading = clock.age === Infinity;
-      return clock.isStale && !isLoading ? notResponding : '';
+      return clock.isStale && !isLoading ? stalled : '';
     }
     case 'silent':
-      return 'No events are arriving: the node is not responding, or a proxy buffers /v1/watch. Try another node:';
+      return 'No events are arriving: the node is not responding, or a proxy buffers /v1/watch.';
     case 'rejected':
-      return rejectionText(watchState.error, status);
+      return rejectionText(watchState.error);
     default:
-      return notResponding;
+      return stalled;
   }
 }
 
-function rejectionText(rejection, status) {
+function rejectionText(rejection) {
   if (rejection.status === 403) {
     return `${rejection.message}. Enter a prefix that you have permission to read.`;
   }
   if (rejection.isFinal) return rejection.message;
-  return status?.leader
-    ? 'This node is unavailable. Retrying automatically.'
-    : 'The cluster has no leader. Retrying automatically.';
+  return `This node is unavailable (${rejection.message}). Retrying automatically.`;
 }
 
-/** Links to this page on the other last known nodes. */
-function otherPages(status) {
-  const others = (status?.members ?? []).filter(
-    (m) => m.api_addr !== '' && m.api_addr !== location.host && m.healthy,
-  );
-  return others.map((m) =>
-    h('a', { href: `${location.protocol}//${m.api_addr}/${location.hash}` }, m.id),
-  );
+function leaderlessTrouble(status) {
+  const voters = votersOf(status);
+  const lack = leaderlessText(status) === 'no quorum' ? 'no quorum and no leader' : 'no leader';
+  return `This node is up, but has ${lack}: it reaches ${voters.filter(isUp).length} of ${voters.length} voters. Retrying automatically.`;
 }
 
-/** Shows the banner that says why the data is stale, and what the user can do. */
-export function showTrouble({ leases, status, statusError, onEnterToken }) {
-  const trouble = troubleText(leases, status);
-  const { watchState } = leases;
-  const needsToken = [watchState.error, statusError].some(
-    (error) => error instanceof Rejection && error.needsToken,
-  );
-  const banner = byId('trouble');
-  replaceIfChanged(banner, JSON.stringify([trouble, needsToken]), () => {
-    if (trouble === '') return [];
-    return [
-      h('span', {}, trouble),
-      watchState.kind === 'rejected' ? null : otherPages(status),
-      h('span', { class: 'age', 'aria-live': 'off' }),
-      needsToken ? h('button', { type: 'button', click: onEnterToken }, 'Enter token…') : null,
-    ];
-  });
-
-  const { age } = leases.clock;
-  if (trouble !== '') {
-    const text = age === Infinity ? '' : `This data is ${duration(age)} old.`;
-    setText(banner.querySelector('.age'), text);
+/** Returns {text, age, error} for the most important reason why data is stale, or null. */
+function troubleOf(watches, { latest, clock, error }) {
+  const isNodeResponding = error === null && !clock.isStale;
+  const troubles = watches
+    .map((watch) => ({
+      text: watchTrouble(watch, isNodeResponding),
+      age: watch.clock.age,
+      error: watch.watchState.error,
+    }))
+    .filter(({ text }) => text !== '');
+  if (isNodeResponding && latest.leader === '' && !troubles[0]?.error?.isFinal) {
+    return { text: leaderlessTrouble(latest), age: watches[0].clock.age, error: null };
   }
+  if (troubles.length > 0) return troubles[0];
+  if (latest !== null && clock.isStale) {
+    return { text: 'The cluster status is not being updated.', age: clock.age, error };
+  }
+  return null;
+}
+
+/** Returns [ID, URL] of this page on the other last known nodes. */
+function otherPages(status) {
+  return (status?.members ?? [])
+    .filter((m) => m.healthy && m.api_addr !== location.host)
+    .map((m) => [m.id, `${location.protocol}//${m.api_addr}/${location.hash}`]);
+}
+
+const isDenial = (error) =>
+  error instanceof Rejection && (error.needsToken || error.status === 403);
+
+/**
+ * Shows the banner that says why data is stale, and what the user can do. watches are the Leases
+ * that the view displays, and status is the StatusPoller.
+ */
+export function showTrouble({ watches, status, onEnterToken }) {
+  const trouble = troubleOf(watches, status);
+  const banner = byId('trouble');
+  if (trouble === null) {
+    replaceIfChanged(banner, '', () => []);
+    return;
+  }
+
+  // The parts are updated one by one, so that a new text does not replace a control during a click.
+  replaceIfChanged(banner, 'trouble', () => [
+    h('span', {}),
+    h('span', {}),
+    h('span', { class: 'age', 'aria-live': 'off' }),
+    h('button', { type: 'button', click: onEnterToken }, 'Enter token…'),
+  ]);
+  const [text, links, age, tokenButton] = banner.children;
+  const pages = trouble.error?.isFinal ? [] : otherPages(status.latest);
+  setText(text, trouble.text);
+  replaceIfChanged(links, JSON.stringify(pages), () => [
+    pages.length > 0 ? 'Try another node:' : null,
+    pages.map(([id, href]) => h('a', { href }, id)),
+  ]);
+  setText(age, trouble.age === Infinity ? '' : `This data is ${duration(trouble.age)} old.`);
+  tokenButton.hidden = !isDenial(trouble.error) && !isDenial(status.error);
 }

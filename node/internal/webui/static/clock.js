@@ -1,5 +1,5 @@
 /** The age at which data is stale. A watch sends a message at least every 5 seconds. */
-const STALE_MS = 7000;
+export const STALE_MS = 7000;
 
 /**
  * Estimates the cluster clock, as the time in the latest message plus the age of that message.

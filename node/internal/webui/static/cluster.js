@@ -9,6 +9,8 @@ import { get, post } from './api.js';
 import { confirmAction } from './dialog.js';
 import { h, replaceIfChanged, setText } from './dom.js';
 import { count, counted, duration } from './format.js';
+import { healthText, isUp, leaderlessText, quorumOf, votersOf } from './health.js';
+import { Polled } from './polled.js';
 
 /** Returns a sentence if member, as the leader, would hand over to a voter with a higher priority. */
 function undoneText(member, { members }) {
@@ -78,27 +80,35 @@ function leaderTile({ leader, term }) {
 }
 
 /** Shows how many more voters can fail before the quorum is lost. */
-function toleranceTile({ members }) {
-  const voters = members.filter((m) => m.role !== 'learner');
+function toleranceTile(status) {
+  const name = 'Fault tolerance';
+  const voters = votersOf(status);
+  if (status.leader === '') {
+    const detail = `${voters.filter(isUp).length} of ${voters.length} voters up`;
+    return { name, value: leaderlessText(status), detail, isBad: true };
+  }
   const healthy = voters.filter((m) => m.healthy).length;
-  const quorum = Math.floor(voters.length / 2) + 1;
-  const spare = healthy - quorum;
+  const spare = healthy - quorumOf(status);
   return {
-    name: 'Fault tolerance',
-    value: spare < 0 ? 'no quorum' : counted(spare, 'node'),
+    name,
+    value:
+      spare < 0 && leaderlessText(status) === 'no quorum'
+        ? 'no quorum'
+        : counted(Math.max(spare, 0), 'node'),
     detail: `${healthy} of ${voters.length} voters healthy`,
     isBad: spare < 1 && voters.length > 1,
   };
 }
 
 function digestTile(status) {
+  const name = 'State digests';
   const digests = Object.values(status.digests);
-  const agree = new Set(digests).size <= 1;
-  let detail = 'not compared yet';
-  if (digests.length > 0) {
-    detail = `${digests.length} compared at index ${count(BigInt(status.digest_index))}`;
+  if (digests.length < 2) {
+    return { name, value: 'not compared', detail: 'needs two healthy nodes', isBad: false };
   }
-  return { name: 'State digests', value: agree ? 'match' : 'DIVERGED', detail, isBad: !agree };
+  const agree = new Set(digests).size === 1;
+  const detail = `${digests.length} of ${status.members.length} compared at index ${count(BigInt(status.digest_index))}`;
+  return { name, value: agree ? 'match' : 'DIVERGED', detail, isBad: !agree };
 }
 
 function keysTile({ keys, max_keys: maxKeys }) {
@@ -136,7 +146,8 @@ function renderTile({ name, value, detail, isBad }) {
 }
 
 /** Returns the columns of the members table, each {title, text(member)}. */
-function columnsOf({ members, digests }) {
+function columnsOf(status) {
+  const { members, digests } = status;
   let newest = 0n;
   for (const member of members) {
     const applied = BigInt(member.applied_index);
@@ -146,7 +157,7 @@ function columnsOf({ members, digests }) {
   const columns = [
     { title: 'Node', text: (m) => m.id },
     { title: 'Role', text: (m) => m.role },
-    { title: 'Health', text: healthText },
+    { title: 'Health', text: (m) => healthText(m, status) },
     { title: 'Applied index', text: (m) => appliedText(m, newest) },
     { title: 'Digest', text: (m) => (digests[m.id] ?? '').slice(0, 8) },
     { title: 'API address', text: (m) => m.api_addr },
@@ -163,24 +174,20 @@ function columnsOf({ members, digests }) {
   return columns;
 }
 
-function healthText(member) {
-  if (member.healthy) return 'healthy';
-  return member.problem || 'unreachable or lagging';
-}
-
 /**
  * Shows how much of the log a member has applied. A lag of up to 100 entries is not worth showing.
  */
 function appliedText(member, newest) {
-  if (!member.healthy) return '';
+  if (!isUp(member)) return '';
   const applied = BigInt(member.applied_index);
   const behind = newest - applied;
   return behind > 100n ? `${count(applied)}, ${count(behind)} behind` : count(applied);
 }
 
 /** Describes a member in a sentence. member is undefined if it has just left the cluster. */
-function describe(id, member) {
-  if (!member?.healthy) return member?.problem || `${id} is unreachable or lagging.`;
+function describe(id, member, status) {
+  if (member === undefined) return `${id} has left the cluster.`;
+  if (!member.healthy) return `${id} is not ready (${healthText(member, status)}).`;
   const article = member.role === 'leader' ? 'the' : 'a';
   return `${id} is ${article} ${member.role} and is healthy.`;
 }
@@ -191,37 +198,32 @@ function describe(id, member) {
  */
 export class ClusterView {
   element = h('section', { class: 'view cluster', 'aria-label': 'Cluster' });
-  #status;
-  #refresh;
-  #settings = null;
-  #age;
+  #poller;
+  #status = () => this.#poller.latest;
+  #refresh = () => this.#poller.read();
+  #settings = new Polled(
+    () => get('v1/settings'),
+    () => this.#showSettings(),
+  );
   #ageNote = h('span', { class: 'note' });
   #tiles = h('dl', { class: 'tiles' });
   #id = h('dd', {});
   #members = h('div', { class: 'scroll' });
   #pending = h('div', {});
+  #settingsNote = h('span', { class: 'note' });
   #settingsList = h('div', {});
 
-  /** status() returns the latest /v1/status response or null, and age() its age. refresh() reloads it. */
-  constructor({ status, age, refresh }) {
-    this.#status = status;
-    this.#age = age;
-    this.#refresh = refresh;
+  /** status is the StatusPoller. */
+  constructor(status) {
+    this.#poller = status;
     this.element.append(
       this.#tiles,
       h('dl', { class: 'facts' }, h('dt', {}, 'Cluster ID'), this.#id),
       h('h2', {}, 'Nodes ', this.#ageNote),
       this.#members,
       this.#pending,
-      h('h2', {}, 'Settings'),
+      h('h2', {}, 'Settings ', this.#settingsNote),
       this.#settingsList,
-    );
-    get('v1/settings').then(
-      ({ settings }) => {
-        this.#settings = settings;
-        this.update();
-      },
-      () => {}, // the settings are optional
     );
   }
 
@@ -230,7 +232,12 @@ export class ClusterView {
   close() {}
 
   tick() {
-    setText(this.#ageNote, this.#status() === null ? '' : `as of ${duration(this.#age())} ago`);
+    const { latest, clock, error } = this.#poller;
+    const missing = error === null ? 'Loading…' : `Unavailable: ${error.message}`;
+    setText(this.#ageNote, latest === null ? missing : `as of ${duration(clock.age)} ago`);
+    this.element.classList.toggle('old', clock.isStale);
+    this.#settings.poll();
+    this.#showSettings();
   }
 
   update() {
@@ -240,12 +247,13 @@ export class ClusterView {
     setText(this.#id, status.cluster_id || 'not initialized');
     this.#showMembers(status);
     this.#showPending(status);
-    this.#showSettings();
   }
 
   #showSettings() {
-    replaceIfChanged(this.#settingsList, JSON.stringify(this.#settings), () => {
-      const items = Object.entries(this.#settings ?? {}).map(([name, value]) => [
+    const { value: response, caveat } = this.#settings;
+    setText(this.#settingsNote, caveat);
+    replaceIfChanged(this.#settingsList, JSON.stringify(response), () => {
+      const items = Object.entries(response?.settings ?? {}).map(([name, value]) => [
         h('dt', {}, name),
         h('dd', {}, count(BigInt(value))),
       ]);
@@ -299,7 +307,8 @@ export class ClusterView {
         ` at ${node.peer_addr} is waiting to join. `,
         h('button', { type: 'button', click: () => this.#openAddDialog(node) }, 'Add…'),
       );
-    replaceIfChanged(this.#pending, JSON.stringify(pending), () => pending.map(render));
+    const nodes = pending.toSorted((a, b) => a.id.localeCompare(b.id));
+    replaceIfChanged(this.#pending, JSON.stringify(nodes), () => nodes.map(render));
   }
 
   /** Returns a function that sends a membership change. */
@@ -324,7 +333,7 @@ export class ClusterView {
       act: this.#changeSender(change.action, id),
       ...change,
     }));
-    confirmAction(`Change ${id}`, describe(id, member), choices, this.#refresh);
+    confirmAction(`Change ${id}`, describe(id, member, status), choices, this.#refresh);
   }
 
   /** Offers to add a pending node or, if a member has the same ID, to replace that member. */

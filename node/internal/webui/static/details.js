@@ -6,12 +6,10 @@
 // outdated.
 import { get, post } from './api.js';
 import { confirmAction } from './dialog.js';
-import { h, replaceIfChanged } from './dom.js';
-import { count, duration, span, timeOfDay } from './format.js';
+import { h, replaceIfChanged, setText } from './dom.js';
+import { count, duration, isolated, span, timeOfDay } from './format.js';
 import { Leases } from './leases.js';
-
-/** The polling interval of the wait queue, which cannot be watched. */
-const WAITERS_MS = 2000;
+import { Polled } from './polled.js';
 
 /** The session ID of a lease that has none. */
 const NO_SESSION = '0';
@@ -34,7 +32,8 @@ export function epochsOf(entries) {
       since: '', // the wall-clock time of the grant, if the history still has it
       atMs: null, // the same on the cluster clock
       end: '', // one of the endings; '' if the lease is still held or has expired
-      endMs: null,
+      endMs: null, // when it was released
+      evictedMs: null, // when it was evicted, which it may have outlasted
       by: '', // who has evicted or retired it
       isForgotten: false, // whether the key's state was marked as erased
     };
@@ -50,7 +49,8 @@ export function epochsOf(entries) {
       summary.endMs = entry.at_ms; // the eviction remains the reason
     } else if (entry.op in endings) {
       summary.end = endings[entry.op];
-      summary.endMs = entry.at_ms;
+      if (entry.op === 'release') summary.endMs = entry.at_ms;
+      if (entry.op === 'evict') summary.evictedMs ??= entry.at_ms;
       summary.by = entry.by;
     }
   }
@@ -64,6 +64,18 @@ function statusOfEpoch({ end }, { isCurrent, isOver, isStale }) {
   return end;
 }
 
+/**
+ * Says how long an epoch that is over was held. The history does not record when a lease expires.
+ * The key's row has that for the latest epoch. For earlier ones, only a limit is known.
+ */
+function heldFor({ epoch, atMs, endMs, evictedMs, end }, next, row) {
+  if (atMs === null || end === endings.restore) return '';
+  if (epoch === row?.epoch) return span(row.until - atMs);
+  if (endMs !== null) return span(endMs - atMs);
+  if (evictedMs !== null) return `at least ${span(evictedMs - atMs)}`;
+  return next?.atMs ? `at most ${span(next.atMs - atMs)}` : '';
+}
+
 /** Whether the key has a lease that has not ended. row is undefined for an unknown key. */
 const isHeld = (row) => row !== undefined && row.endedAt === undefined;
 
@@ -75,7 +87,7 @@ function renderWaiter({ position, owner, waited_ms: waitedMs, absent }) {
   return h(
     'li',
     { value: position },
-    h('span', { class: 'owner' }, owner),
+    h('span', { class: 'owner', dir: 'auto' }, owner),
     h('span', { class: 'note' }, text),
   );
 }
@@ -100,14 +112,22 @@ export class Details {
   element = h('div', { class: 'details' });
   #key;
   #leases;
-  #epochs = null;
-  #waiters = undefined; // null if the latest request has failed
-  #timer = 0;
+  #history = new Polled(
+    async () => epochsOf((await get('v1/history', { key: this.#key, page_size: 1000 })).entries),
+    () => this.tick(),
+  );
+  #waiters = new Polled(
+    () => get('v1/waiters', { key: this.#key }),
+    () => this.tick(),
+  );
+  #isClosed = false;
   #wasInterrupted = false;
   #headline = h('div', { class: 'now' });
   #facts = h('dl', { class: 'facts' });
-  #queue = h('div', {}, note('Loading…'));
-  #recentOwners = h('div', {}, note('Loading…'));
+  #queueNote = h('span', { class: 'note' });
+  #queue = h('div', {});
+  #historyNote = h('span', { class: 'note' });
+  #recentOwners = h('div', {});
   #actions = h('div', { class: 'buttons' });
 
   constructor(key, close) {
@@ -132,9 +152,9 @@ export class Details {
       this.#headline,
       this.#actions,
       this.#facts,
-      h('h3', {}, 'Wait queue'),
+      h('h3', {}, 'Wait queue ', this.#queueNote),
       this.#queue,
-      h('h3', {}, 'Recent owners'),
+      h('h3', {}, 'Recent owners ', this.#historyNote),
       this.#recentOwners,
     );
     this.#leases = new Leases(
@@ -147,9 +167,6 @@ export class Details {
       },
     );
     this.#readHistoryAndWaiters();
-    this.#timer = setInterval(() => {
-      if (!document.hidden) this.#readWaiters();
-    }, WAITERS_MS);
   }
 
   focus() {
@@ -162,7 +179,7 @@ export class Details {
   }
 
   close() {
-    clearInterval(this.#timer);
+    this.#isClosed = true;
     this.#leases.close();
   }
 
@@ -178,31 +195,15 @@ export class Details {
   }
 
   #readHistoryAndWaiters() {
-    this.#readWaiters();
-    get('v1/history', { key: this.#key, page_size: 1000 }).then(
-      ({ entries }) => {
-        this.#epochs = epochsOf(entries);
-        this.tick();
-      },
-      () => {}, // the next event reads it again
-    );
-  }
-
-  #readWaiters() {
-    get('v1/waiters', { key: this.#key }).then(
-      (result) => {
-        this.#waiters = result;
-        this.tick();
-      },
-      () => {
-        this.#waiters = null;
-        this.tick();
-      },
-    );
+    this.#waiters.refresh();
+    this.#history.refresh();
   }
 
   /** Shows what is known now. */
   tick() {
+    if (this.#isClosed) return;
+    this.#waiters.poll();
+    this.#history.poll();
     const row = this.#leases.get(this.#key);
     this.#showHeadline(row);
     this.#showFacts(row);
@@ -220,7 +221,7 @@ export class Details {
       h('span', {}, how),
     ]);
 
-    const canEvict = isHeld(row) && !row.evicted && !clock.isStale;
+    const canEvict = isHeld(row) && !clock.isStale;
     replaceIfChanged(this.#actions, String(canEvict), () =>
       canEvict ? [h('button', { type: 'button', click: () => this.#evict() }, 'Evict…')] : [],
     );
@@ -241,7 +242,7 @@ export class Details {
 
     if (clock.isStale) return { who: 'Free', how: `As of ${duration(clock.age)} ago.` };
     if (row === undefined) return { who: 'Free', how: 'Never acquired, or retired.' };
-    return { who: 'Free', how: `Last held by ${row.owner}.` };
+    return { who: 'Free', how: `Last held by ${isolated(row.owner)}.` };
   }
 
   #showFacts(row) {
@@ -257,10 +258,10 @@ export class Details {
   }
 
   #showQueue() {
-    if (this.#waiters === undefined) return;
-    const { total = 0, waiters = [] } = this.#waiters ?? {};
-    replaceIfChanged(this.#queue, JSON.stringify(this.#waiters), () => {
-      if (this.#waiters === null) return [note('Unavailable.')];
+    setText(this.#queueNote, this.#waiters.caveat);
+    if (this.#waiters.value === null) return;
+    const { total, waiters } = this.#waiters.value;
+    replaceIfChanged(this.#queue, JSON.stringify([total, waiters]), () => {
       if (total === 0) return [note('No waiters.')];
       const omitted = total - waiters.length;
       return [
@@ -271,45 +272,51 @@ export class Details {
   }
 
   #showRecentOwners(row) {
-    if (this.#epochs === null) return;
-    const rows = this.#epochs.map((e, i) => {
+    const { value: epochs, caveat, askedAt } = this.#history;
+    setText(this.#historyNote, caveat);
+    if (epochs === null) return;
+    const rows = epochs.map((e, i) => {
       const isCurrent = isHeld(row) && e.epoch === row.epoch;
-      const isOver = i > 0 || !isHeld(row); // the newest epoch comes first
+      // The newest epoch comes first. Only a history from after its end can tell how it has ended.
+      const isOver = i > 0 || (e.epoch === row?.epoch && row.endedAt < askedAt);
 
       let status = statusOfEpoch(e, { isCurrent, isOver, isStale: this.#leases.clock.isStale });
-      if (e.by) status += ` by ${e.by}`;
+      if (e.by) status += ` by ${isolated(e.by)}`;
       if (e.isForgotten) status += ', state erased';
 
-      const hasDuration = e.endMs !== null && e.atMs !== null && !isCurrent;
-      const heldFor = hasDuration ? span(e.endMs - e.atMs) : '';
-      return [e.epoch, e.owner, timeOfDay(e.since), heldFor, status];
+      const held = status === '' || isCurrent ? '' : heldFor(e, epochs[i - 1], row);
+      return [e.epoch, e.owner, timeOfDay(e.since), held, status];
     });
     replaceIfChanged(this.#recentOwners, JSON.stringify(rows), () => [renderEpochs(rows)]);
   }
 
   /** Opens the dialog that takes the lease from its owner. */
   #evict() {
-    const { owner, epoch } = this.#leases.get(this.#key);
+    const row = this.#leases.get(this.#key);
+    const { epoch } = row;
+    const owner = isolated(row.owner);
     const evict = (now) => () => post('v1/evict', { key: this.#key, epoch, now, by: 'web UI' });
+    const atExpiry = {
+      label: 'Let the lease expire',
+      detail: `${owner} can no longer renew. The key becomes free when the lease expires. There are never two owners.`,
+      confirm: 'Evict',
+      act: evict(false),
+      isDangerous: true,
+    };
+    const immediately = {
+      label: 'End the lease immediately',
+      detail: `Another owner can acquire the key while ${owner} may still be working on it. Only fencing by epoch protects shared resources.`,
+      confirm: 'Evict now',
+      act: evict(true),
+      isDangerous: true,
+    };
+    const outcome = row.evicted
+      ? 'It is evicted already, and keeps the lease until that expires.'
+      : 'It loses the lease either way.';
     confirmAction(
       'Evict the owner?',
-      `${owner} holds ${this.#key} at epoch ${epoch}. It loses the lease either way.`,
-      [
-        {
-          label: 'Let the lease expire',
-          detail: `${owner} can no longer renew. The key becomes free when the lease expires. There are never two owners.`,
-          confirm: 'Evict',
-          act: evict(false),
-          isDangerous: true,
-        },
-        {
-          label: 'End the lease immediately',
-          detail: `Another owner can acquire the key while ${owner} may still be working on it. Only fencing by epoch protects shared resources.`,
-          confirm: 'Evict now',
-          act: evict(true),
-          isDangerous: true,
-        },
-      ],
+      `${owner} holds ${isolated(this.#key)} at epoch ${epoch}. ${outcome}`,
+      row.evicted ? [immediately] : [atExpiry, immediately],
     );
   }
 }

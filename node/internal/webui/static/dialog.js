@@ -16,6 +16,10 @@ function open(title, ...content) {
   return dialog;
 }
 
+export function closeDialogs() {
+  for (const dialog of document.querySelectorAll('dialog')) dialog.close();
+}
+
 const button = (text, click, kind = '') =>
   h('button', { type: 'button', class: kind, click }, text);
 

@@ -11,6 +11,7 @@ const ENDINGS = ['released', 'expired', 'evicted'];
 /** The recent events: those since the page was opened, and earlier ones that lookBack has read. */
 export class Events {
   list = []; // oldest first; #addOne describes the items
+  caveat = 'loading'; // why list lacks the earlier events; '' once it has them
   #lastEnding = new Map(); // by key, how its latest lease ended: {kind, owner, until}
   #replay = null; // reads the events from before the page was opened
 
@@ -32,6 +33,7 @@ export class Events {
     const item = {
       id: `${index} ${kind} ${record.key}`,
       kind,
+      isEvicted: record.evicted,
       key: record.key,
       owner: record.owner,
       epoch: record.epoch,
@@ -60,7 +62,7 @@ export class Events {
     const followsRelease = ending?.kind === 'released' && ending.until === record.lease_until_ms;
     if (ENDINGS.includes(kind) && !followsRelease) {
       this.#lastEnding.set(record.key, {
-        kind,
+        kind: record.evicted ? 'evicted' : kind, // also if it is then released, or expires
         owner: record.owner,
         until: record.lease_until_ms,
       });
@@ -69,12 +71,17 @@ export class Events {
   }
 
   /**
-   * Loads the events from before the page was opened, and then calls onDone. position is the point
-   * in the cluster's log from which the page has received live events.
+   * Replaces the events with those before position, and then calls onDone. position is the point in
+   * the cluster's log from which the page receives live events without a gap.
    */
   lookBack(position, prefix, onDone) {
+    this.close();
+    this.list = [];
+    this.#lastEnding.clear();
+    this.caveat = 'loading';
     this.#replay = new Replay({ position, prefix, maxEvents: MAX_EVENTS * 10 }, (events) => {
-      this.addEarlier(events);
+      this.addEarlier(events ?? []);
+      this.caveat = events === null ? 'earlier events are unavailable' : '';
       onDone();
     });
   }

@@ -3,20 +3,26 @@ import { h } from './dom.js';
 import { attributesText } from './format.js';
 import { adjust, go } from './route.js';
 
-/** Filters rows by a search text. "owner:NAME" matches that owner exactly. */
-export function found(rows, find) {
-  if (find === '') return rows;
-  if (find.startsWith('owner:')) {
-    return rows.filter((row) => row.owner === find.slice('owner:'.length));
+/** Returns the form in which texts are compared. */
+const folded = (text) => text.normalize().toLowerCase();
+
+/**
+ * Filters rows by a search text, without the spaces around it. "owner:NAME" matches that owner
+ * exactly. textOf(row) returns the text to search, which is cached in the row.
+ */
+export function found(rows, find, textOf = leaseText) {
+  const wanted = folded(find.trim());
+  if (wanted === '') return rows;
+  if (find.trimStart().startsWith('owner:')) {
+    const owner = find.trimStart().slice('owner:'.length);
+    return rows.filter((row) => row.owner === owner || row.owner === owner.trim());
   }
-  const wanted = find.toLowerCase();
-  return rows.filter((row) => {
-    // The text is cached in the row. `from` is the previous owner, in the rows of the activity
-    // view.
-    row.text ??=
-      `${row.key}\n${row.owner}\n${row.from ?? ''}\n${attributesText(row.attributes ?? {})}`.toLowerCase();
-    return row.text.includes(wanted);
-  });
+  return rows.filter((row) => (row.text ??= folded(textOf(row))).includes(wanted));
+}
+
+/** The text of a lease or an event. `from` is the previous owner in a handoff. */
+function leaseText({ key, owner, from, attributes = {} }) {
+  return `${key}\n${owner}\n${from ?? ''}\n${attributesText(attributes, String)}`;
 }
 
 /** The search field of a view, which edits the route's "find" parameter. */
@@ -34,17 +40,36 @@ export function findField(label, attributes = {}) {
   });
 }
 
-/** The field that edits the route's "prefix" parameter, which limits what the page reads. */
+/**
+ * The field that edits the route's "prefix" parameter, which limits what the page reads. Returns the
+ * element, and set(prefix), which shows the route's prefix unless the user is editing it.
+ */
 export function prefixField() {
-  return h('input', {
+  let shown = '';
+  const submit = () => {
+    if (element.value !== shown) go({ prefix: element.value });
+  };
+  const element = h('input', {
     type: 'search',
     id: 'prefix',
     placeholder: 'Prefix',
     'aria-label': 'Key prefix',
     spellcheck: 'false',
     autocomplete: 'off',
-    change: (event) => go({ prefix: event.target.value }),
+    autocapitalize: 'off',
+    // The field's × causes no 'change' event, and neither does typing the same prefix after it.
+    input: () => element.value === '' && submit(),
+    keydown: (event) => event.key === 'Enter' && submit(),
+    change: submit,
+    blur: submit,
   });
+  const set = (prefix) => {
+    // An emptied field is submitted at once, and the user may have typed on since.
+    const isTypedOn = prefix === '' && element.value !== shown;
+    if (prefix !== shown && !isTypedOn) element.value = prefix;
+    shown = prefix;
+  };
+  return { element, set };
 }
 
 /**

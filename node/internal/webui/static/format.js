@@ -44,7 +44,20 @@ export function timeOfDay(wallTime) {
   return `${time.getFullYear()}-${two(time.getMonth() + 1)}-${two(time.getDate())} ${clock}`;
 }
 
-export const attributesText = (attributes) =>
+/** Matches right-to-left scripts, and the characters that control the direction of text. */
+const BIDI =
+  /[\u0590-\u08ff\ufb1d-\ufdff\ufe70-\ufefc\u{10800}-\u{10fff}\u{1e800}-\u{1efff}\p{Bidi_Control}]/u;
+
+export const hasDirection = (text) => BIDI.test(text);
+
+/** Prepares a name for use in a sentence, whose other words it must not reorder. */
+export const isolated = (name) => (hasDirection(name) ? `\u2068${name}\u2069` : name);
+
+/** Replaces control characters, such as a line break, with their symbols. */
+export const oneLine = (text) =>
+  text.replace(/[\0-\x1f]/g, (c) => String.fromCharCode(0x2400 + c.charCodeAt(0)));
+
+export const attributesText = (attributes, format = isolated) =>
   Object.entries(attributes)
-    .map(([name, value]) => `${name}=${value}`)
+    .map(([name, value]) => `${format(name)}=${format(value)}`)
     .join('  ');

@@ -2,6 +2,7 @@
 import { query } from './api.js';
 import { byId, h, replaceIfChanged, setText } from './dom.js';
 import { counted, duration } from './format.js';
+import { isUp, leaderlessText } from './health.js';
 
 function ageText(ms) {
   if (ms === Infinity) return 'no data yet';
@@ -9,27 +10,52 @@ function ageText(ms) {
   return `${Math.floor(ms / 1000)} s old`;
 }
 
-export function showFreshness({ clock, watchState }) {
+/** Shows the age of the oldest data on the page. watches are the Leases that the view displays. */
+export function showFreshness(watches, status) {
+  const clocks = watches.map(({ clock }) => clock);
+  document.body.classList.toggle(
+    'stale',
+    clocks.some((clock) => clock.isStale),
+  );
+  if (status.latest !== null) clocks.push(status.clock);
+  const isStale =
+    clocks.some((clock) => clock.isStale) ||
+    watches.some(({ watchState }) => watchState.kind !== 'working');
+
   const element = byId('freshness');
-  const isStale = clock.isStale || watchState.kind !== 'working';
   element.className = isStale ? 'freshness stale' : 'freshness';
-  document.body.classList.toggle('stale', clock.isStale);
-  setText(element, ageText(clock.age));
+  setText(element, ageText(Math.max(...clocks.map((clock) => clock.age))));
   element.title = 'Age of the displayed data';
 }
 
-export function showSummary(status) {
+/** Shows the cluster's health, from a StatusPoller. */
+export function showSummary({ latest: status, clock, error }) {
   if (status === null) return;
-  const { leader, members, keys } = status;
-  const healthy = members.filter((m) => m.healthy).length;
-  const healthClass = healthy === members.length ? '' : 'degraded';
-  const dot = (m) => h('i', { class: m.healthy ? '' : 'down', title: m.id });
+  const summary = byId('summary');
+  summary.classList.toggle('old', error !== null || clock.isStale);
+  if (clock.isStale) {
+    replaceIfChanged(summary, 'stale', () => [h('span', {}, 'cluster status unknown')]);
+    return;
+  }
 
-  const signature = JSON.stringify([leader, members.map((m) => [m.id, m.healthy]), keys]);
-  replaceIfChanged(byId('summary'), signature, () => [
+  const { leader, members, keys } = status;
+  const counts = (m) => (leader === '' ? isUp(m) : m.healthy);
+  const nodes = `${members.filter(counts).length} of ${members.length} nodes`;
+  const texts =
+    leader === '' ? [`${nodes} up`, leaderlessText(status)] : [nodes, `leader ${leader}`];
+  const healthClass = members.every((m) => m.healthy) ? '' : 'degraded';
+  const dot = (m) => h('i', { class: counts(m) ? '' : 'down', title: m.id });
+
+  const signature = JSON.stringify([
+    texts,
+    healthClass,
+    members.map((m) => [m.id, counts(m)]),
+    keys,
+  ]);
+  replaceIfChanged(summary, signature, () => [
     h('span', { class: 'dots', 'aria-hidden': 'true' }, members.map(dot)),
-    h('span', { class: healthClass }, `${healthy} of ${members.length} nodes`),
-    h('span', {}, leader === '' ? 'no leader' : `leader ${leader}`),
+    h('span', { class: healthClass }, texts[0]),
+    h('span', {}, texts[1]),
     h('span', { class: 'keys' }, counted(keys, 'key')),
   ]);
 }

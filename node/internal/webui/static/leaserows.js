@@ -68,6 +68,7 @@ function fieldsOfRecord(record, old) {
     attributes: omitsAttributes ? old.attributes : record.attributes,
     ttl: old?.ttl ?? 0, // 0 if unknown
     isRenewed: false, // whether the latest event was a renewal
+    isTtlLost: false, // whether the history cannot tell the TTL either
 
     // These times are on the browser's clock.
     seenAt: performance.now(),

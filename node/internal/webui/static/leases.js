@@ -3,6 +3,7 @@ import { ClusterClock } from './clock.js';
 import { LeaseRows, NO_SESSION } from './leaserows.js';
 import { PagedListing } from './pagedlisting.js';
 import { Sessions } from './sessions.js';
+import { TtlFinder } from './ttls.js';
 import { Watch } from './watch.js';
 import { WORKING, failedWith } from './watchstate.js';
 
@@ -31,6 +32,8 @@ export class Leases {
   clock = new ClusterClock();
   /** Whether the first listing is complete. */
   isListed = false;
+  /** The number of complete listings. */
+  listings = 0;
   /** In large mode, renewals are not seen, so a lease counts as held until an event ends it. */
   isLargeMode = false;
   /** Whether the watch works, or why not. */
@@ -39,6 +42,7 @@ export class Leases {
   position = '';
   /** The sessions, which are polled, because their renewals cause no events. */
   sessions;
+  ttls = new TtlFinder(() => this.#handlers.onChange());
   #rows = new LeaseRows();
   #newRows = null; // collects a new listing, which replaces #rows when it is complete
   #pagedListing = null; // in progress, in large mode
@@ -77,6 +81,7 @@ export class Leases {
   }
 
   close() {
+    this.ttls.cancel();
     this.#stopReadingPages();
     this.#watch.close();
   }
@@ -141,7 +146,8 @@ export class Leases {
     this.#updateRows(message);
     if (message.position !== '') this.position = message.position;
     if (isCurrent && message.now_ms > 0) {
-      this.clock.set(message.now_ms);
+      // During a new listing, the visible rows are as old as they were.
+      if (!this.isListed || this.#newRows === null) this.clock.set(message.now_ms);
       this.watchState = WORKING;
     }
     if (message.events.length > 0) this.#handlers.onEvents(message.events);
@@ -157,6 +163,7 @@ export class Leases {
   #updateRows(message) {
     // A reset begins a new listing. The old rows stay visible until that is complete.
     if (message.reset && this.isListed) this.#newRows = new LeaseRows();
+    if (message.reset && !this.isListed) this.#rows = new LeaseRows(); // the first was interrupted
     const rows = this.#latestRows;
     for (const record of message.records) rows.putListed(record);
     for (const event of message.events) {
@@ -175,6 +182,7 @@ export class Leases {
     this.#newRows = null;
     this.#stopReadingPages();
     this.isListed = true;
+    this.listings++;
   }
 
   /** Returns the visible rows in key order, and deletes those that ended over LINGER_MS ago. */

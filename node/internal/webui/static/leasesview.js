@@ -1,12 +1,14 @@
 // The leases view: a table with a row for each key, or for each prefix or owner.
+import { get } from './api.js';
 import { bar, keyCell, nameCell, setBar, textCell } from './cells.js';
-import { h, setText } from './dom.js';
+import { h, replaceIfChanged, setText } from './dom.js';
 import { choice, findField, found, prefixField } from './filters.js';
-import { attributesText, count, counted } from './format.js';
+import { attributesText, count, counted, isolated } from './format.js';
 import { MAX_LEASES } from './leaserows.js';
+import { Polled } from './polled.js';
 import { go, route } from './route.js';
 import { Table } from './table.js';
-import { isExpiring, leftCell } from './timeleft.js';
+import { isExpiring, isUnchecked, leftCell } from './timeleft.js';
 
 /** How long a new lease is highlighted. */
 const NEW_MS = 2000;
@@ -27,6 +29,7 @@ const upToSlash = (key, start) => key.slice(0, key.indexOf('/', start) + 1);
 const groupings = {
   prefixes: {
     title: 'Prefix',
+    hasFreeKeys: true, // a prefix is listed even if none of its keys is held
     otherTitle: 'Owners',
     otherOf: (row) => row.owner,
     // The key up to the next slash after the current prefix: "a/b/c" under "a/" gives "a/b/".
@@ -42,22 +45,41 @@ const groupings = {
   },
 };
 
-/** Groups rows, largest first. share is relative to the largest group. */
+const isHeld = (row) => row.endedAt === undefined;
+
+/** Returns the key that a search text names, whether it is held or free, or '' if there is none. */
+async function keyNamed(find, prefix) {
+  const text = find.trim();
+  for (const key of new Set([find, text, prefix + text])) {
+    if (key === '') continue;
+    // Text that is too long for a key, or outside the user's permissions, is rejected.
+    const lease = await get('v1/lease', { key }).catch((error) => {
+      if (!error.isFinal) throw error;
+      return null;
+    });
+    if (lease !== null && lease.epoch !== '0') return key;
+  }
+  return '';
+}
+
+/** Groups rows, largest first. Free keys are not counted. share is relative to the largest group. */
 function grouped(rows, grouping, leases, prefix) {
   const groups = new Map();
   for (const row of rows) {
+    if (!isHeld(row) && !grouping.hasFreeKeys) continue;
     const id = grouping.groupOf(row, prefix);
     let group = groups.get(id);
     if (group === undefined) {
       group = { id, leases: 0, expiring: 0, others: new Set() };
       groups.set(id, group);
     }
+    if (!isHeld(row)) continue;
     group.leases++;
     group.others.add(grouping.otherOf(row));
     if (isExpiring(leases, row)) group.expiring++;
   }
   const sorted = [...groups.values()].sort((a, b) => b.leases - a.leases || (a.id < b.id ? -1 : 1));
-  for (const group of sorted) group.share = group.leases / sorted[0].leases;
+  for (const group of sorted) group.share = group.leases / Math.max(sorted[0].leases, 1);
   return sorted;
 }
 
@@ -68,7 +90,10 @@ function grouped(rows, grouping, leases, prefix) {
 export class LeasesView {
   element;
   #getLeases;
+  #onChange;
   #table = null;
+  #matches = []; // the leases that pass the filters
+  #lookup = { search: '', key: null }; // key is the Polled result of keyNamed
   #by = null;
   #tableContainer = h('div', { class: 'holder' });
   #status = h('p', { class: 'count' });
@@ -98,7 +123,9 @@ export class LeasesView {
     (show) => go({ show }),
   );
 
-  constructor(getLeases) {
+  /** onChange() requests an update. */
+  constructor(getLeases, onChange) {
+    this.#onChange = onChange;
     this.#getLeases = getLeases;
     this.element = h(
       'section',
@@ -107,7 +134,7 @@ export class LeasesView {
         'div',
         { class: 'tools' },
         this.#find,
-        this.#prefix,
+        this.#prefix.element,
         this.#bySwitch.element,
         this.#showSwitch.element,
         this.#status,
@@ -135,20 +162,23 @@ export class LeasesView {
     const { prefix, find, by, show, key } = route();
     if (this.#by !== by) this.#buildTable(by);
     if (this.#find.value !== find) this.#find.value = find;
-    if (document.activeElement !== this.#prefix) this.#prefix.value = prefix;
+    this.#prefix.set(prefix);
     this.#bySwitch.set(by);
     this.#showSwitch.set(show);
 
     const leases = this.#getLeases();
     let rows = found(leases.visible(), find);
+    const showsExpiring = show === 'soon' || by in groupings;
+    const unchecked = showsExpiring ? rows.filter((row) => isUnchecked(leases, row)).length : 0;
     if (show === 'soon') rows = rows.filter((row) => isExpiring(leases, row));
-    this.#showCount(rows, leases);
+    this.#matches = rows;
+    this.#showCount(rows, leases, unchecked);
     if (by in groupings) {
       rows = grouped(rows, groupings[by], leases, prefix);
     } else if (show === 'soon') {
       rows.sort((a, b) => leases.left(a) - leases.left(b));
     }
-    this.#explainIfEmpty(rows, leases);
+    this.#explainIfEmpty(rows, leases, unchecked);
     this.#table.show(rows, key);
   }
 
@@ -211,10 +241,12 @@ export class LeasesView {
     });
   }
 
-  #showCount(rows, leases) {
-    let text = leases.isListed
-      ? counted(rows.length, 'lease')
-      : `loading, ${counted(rows.length, 'lease')} so far`;
+  #showCount(rows, leases, unchecked) {
+    const held = rows.filter(isHeld).length;
+    let text = counted(held, 'lease');
+    if (held < rows.length) text += `, ${counted(rows.length - held, 'free key')}`;
+    if (!leases.isListed) text = `loading, ${text} so far`;
+    if (unchecked > 0) text += `, ${count(unchecked)} not checked for expiry`;
     if (leases.isFull) {
       text += `, the first ${count(MAX_LEASES)} only: filter by prefix`;
     } else if (leases.isLargeMode) {
@@ -223,28 +255,47 @@ export class LeasesView {
     setText(this.#status, text);
   }
 
-  #explainIfEmpty(rows, leases) {
+  #explainIfEmpty(rows, leases, unchecked) {
     this.#empty.hidden = rows.length > 0 || !leases.isListed;
     if (this.#empty.hidden) return;
     const { find, prefix, show } = route();
-    const key = find || prefix;
-    if (key === '' && show === 'soon') {
-      this.#empty.replaceChildren(h('p', {}, 'No leases are about to expire.'));
-    } else if (key === '') {
-      this.#empty.replaceChildren(
+    const isFiltered = find.trim() !== '' || prefix !== '';
+    const key = isFiltered ? this.#lookUp(find, prefix) : '';
+    const signature = JSON.stringify([isFiltered, show, key, key === '' && unchecked > 0]);
+    replaceIfChanged(this.#empty, signature, () => {
+      if (key !== '') {
+        const button = h(
+          'button',
+          { type: 'button', click: () => go({ key }) },
+          `Show details for key ${isolated(key)}`,
+        );
+        return [h('p', {}, 'No matching leases.'), h('p', {}, button)];
+      }
+      if (unchecked > 0)
+        return [h('p', {}, 'No leases are known to be expiring, but some are not checked.')];
+      if (isFiltered) return [h('p', {}, 'No matching leases.')];
+      if (show === 'soon') return [h('p', {}, 'No leases are about to expire.')];
+      return [
         h('p', {}, 'No leases are held. To acquire one, run:'),
         h('pre', {}, 'leasenode acquire orders/7 --owner worker-1 --ttl 1m'),
-      );
-    } else {
-      this.#empty.replaceChildren(
-        h('p', {}, 'No matching leases.'),
-        h(
-          'p',
-          {},
-          h('button', { type: 'button', click: () => go({ key }) }, `Show details for key ${key}`),
+      ];
+    });
+  }
+
+  /** Returns the result of keyNamed, or '' until it is known. */
+  #lookUp(find, prefix) {
+    const search = JSON.stringify([find, prefix]);
+    if (search !== this.#lookup.search) {
+      this.#lookup = {
+        search,
+        key: new Polled(
+          () => keyNamed(find, prefix),
+          () => this.#onChange(),
         ),
-      );
+      };
     }
+    this.#lookup.key.poll();
+    return this.#lookup.key.value ?? '';
   }
 
   #handleSearchKey(event) {
@@ -258,13 +309,19 @@ export class LeasesView {
     event.preventDefault();
   }
 
-  /** Opens the search text as a key if it is one, or if nothing matches. */
-  #submitSearch() {
-    const isKey = this.#getLeases().get(this.#find.value) !== undefined;
-    const hasNoMatches = !this.#empty.hidden;
-    if (isKey || hasNoMatches) {
-      go({ key: this.#find.value });
-    } else {
+  /** Opens the key that the search text names, or its only match. */
+  async #submitSearch() {
+    const { find, prefix } = route();
+    const leases = this.#getLeases();
+    let key = [find, find.trim()].find((text) => leases.get(text) !== undefined) ?? '';
+    if (key === '' && this.#matches.length === 1) key = this.#matches[0].key;
+    if (key === '' && this.#matches.length === 0) {
+      key = await keyNamed(find, prefix).catch(() => '');
+    }
+    if (!this.element.isConnected || route().find !== find) return; // the user has moved on
+    if (key !== '') {
+      go({ key });
+    } else if (this.#matches.length > 0) {
       this.#table.element.focus();
     }
   }

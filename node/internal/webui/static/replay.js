@@ -5,7 +5,7 @@ const LOOK_BACK = 20_000;
 
 /**
  * Reads the events before a position, "CLUSTER:LOG_INDEX", with a watch that starts in the past.
- * It calls onDone(events) when that has caught up or exceeded maxEvents, and never if it fails.
+ * It calls onDone(events) with at least the last maxEvents, or onDone(null) if it fails.
  */
 export class Replay {
   #cluster;
@@ -32,9 +32,13 @@ export class Replay {
   }
 
   #readFrom(index, onInterrupted) {
-    const onMessage = (message, isCurrent) => {
+    const onMessage = (message) => {
       this.#events.push(...message.events);
-      if (isCurrent || this.#events.length > this.#maxEvents) this.#finish();
+      if (this.#events.length > 2 * this.#maxEvents) {
+        this.#events = this.#events.slice(-this.#maxEvents);
+      }
+      const index = message.position === '' ? -1 : Number(message.position.split(':').pop());
+      if (index >= this.#endIndex) this.#finish();
     };
     const position = `${this.#cluster}:${index}`;
     this.#watch = new Watch({ prefix: this.#prefix }, { onMessage, onInterrupted }, position);
@@ -46,8 +50,15 @@ export class Replay {
     const oldest = error?.metadata?.oldest;
     if (error?.reason === 'COMPACTED' && oldest !== undefined) {
       const oldestIndex = Number(oldest.split(':').pop());
-      this.#readFrom(oldestIndex, () => this.close());
+      this.#readFrom(oldestIndex, () => this.#fail());
+    } else {
+      this.#fail();
     }
+  }
+
+  #fail() {
+    this.close();
+    this.#onDone(null);
   }
 
   #finish() {

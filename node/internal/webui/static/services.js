@@ -18,12 +18,12 @@ export function memberPrefix(keyPrefix) {
 
 /**
  * Returns {id, service, owner, address, tenants, state, priority} for each replica, ordered by
- * service and owner.
+ * service and owner. tenants are keys.
  *
  * members and leases are rows of Leases: those under memberPrefix, and those to count.
  */
 export function replicasOf(members, leases) {
-  const tenants = countTenantsByOwner(leases);
+  const tenants = tenantsByOwner(leases);
   const replicas = [];
   for (const member of members) {
     const report = reportOf(member);
@@ -33,7 +33,7 @@ export function replicasOf(members, leases) {
       service: member.key.slice(MEMBER_PREFIX.length, member.key.lastIndexOf('/')),
       owner: member.owner,
       address: typeof report.address === 'string' ? report.address : '',
-      tenants: tenants.get(member.owner) ?? 0,
+      tenants: tenants.get(member.owner) ?? [],
       state: stateOf(member, report),
       priority: priorityOf(report),
     });
@@ -43,15 +43,14 @@ export function replicasOf(members, leases) {
   );
 }
 
-function countTenantsByOwner(leases) {
-  const counts = new Map();
+function tenantsByOwner(leases) {
+  const tenants = new Map();
   for (const { key, owner, endedAt } of leases) {
-    const isHeld = endedAt === undefined;
-    if (isHeld && !key.startsWith(MEMBER_PREFIX)) {
-      counts.set(owner, (counts.get(owner) ?? 0) + 1);
-    }
+    if (endedAt !== undefined || key.startsWith(MEMBER_PREFIX)) continue;
+    if (!tenants.has(owner)) tenants.set(owner, []);
+    tenants.get(owner).push(key);
   }
-  return counts;
+  return tenants;
 }
 
 /** Returns the parsed report, or null: not every lease under replicas/ is a membership. */

@@ -1,7 +1,7 @@
 // The services view: one row for each replica. Selecting a row lists the replica's leases.
 import { nameCell, textCell } from './cells.js';
 import { h, setText } from './dom.js';
-import { findField, prefixField } from './filters.js';
+import { findField, found, prefixField } from './filters.js';
 import { count, counted } from './format.js';
 import { MAX_LEASES } from './leaserows.js';
 import { Leases } from './leases.js';
@@ -22,7 +22,7 @@ export class ServicesView {
   #onChange;
   #members = null;
   #watchedPrefix = null;
-  #find = findField('Find a service, replica or address');
+  #find = findField('Find a service, replica or tenant');
   #prefix = prefixField();
   #count = h('p', { class: 'count' });
   #empty = h('div', { class: 'empty', hidden: true }, h('p', {}));
@@ -34,7 +34,7 @@ export class ServicesView {
     columns: [
       { name: 'key', title: 'Service', ...nameCell((row) => row.service) },
       { name: 'owner', title: 'Replica', ...nameCell((row) => row.owner) },
-      { name: 'number', title: 'Tenants', ...textCell((row) => count(row.tenants)) },
+      { name: 'number', title: 'Tenants', ...textCell((row) => count(row.tenants.length)) },
       { name: 'state', title: 'State', ...textCell(stateText) },
       { name: 'address', title: 'Address', ...textCell((row) => row.address) },
     ],
@@ -43,9 +43,13 @@ export class ServicesView {
   constructor(leases, onChange) {
     this.#leases = leases;
     this.#onChange = onChange;
-    const tools = h('div', { class: 'tools' }, this.#find, this.#prefix, this.#count);
+    const tools = h('div', { class: 'tools' }, this.#find, this.#prefix.element, this.#count);
     const content = h('div', { class: 'holder' }, this.#table.element, this.#empty);
     this.element = h('section', { class: 'view', 'aria-label': 'Services' }, tools, content);
+  }
+
+  get watch() {
+    return this.#members;
   }
 
   focus() {
@@ -64,13 +68,13 @@ export class ServicesView {
   update() {
     const { find, prefix } = route();
     if (this.#find.value !== find) this.#find.value = find;
-    if (document.activeElement !== this.#prefix) this.#prefix.value = prefix;
+    this.#prefix.set(prefix);
     this.#watchMembers(memberPrefix(prefix));
 
     const leases = this.#leases();
     const isLoaded = this.#members.isListed && leases.isListed;
     const replicas = isLoaded ? replicasOf(this.#members.visible(), leases.visible()) : [];
-    const rows = replicas.filter((replica) => matches(replica, find));
+    const rows = found(replicas, find, searchText);
     this.#table.show(rows, null);
 
     const { error } = this.#members.watchState;
@@ -98,12 +102,8 @@ export class ServicesView {
   }
 }
 
-/**
- * Whether a replica matches the search text. Selecting a replica sets the search to "owner:NAME",
- * which remains when the user comes back to this view, so that form has to match too.
- */
-function matches({ service, owner, address }, find) {
-  return `${service}\nowner:${owner}\n${address}`.toLowerCase().includes(find.toLowerCase());
+function searchText({ service, owner, address, tenants }) {
+  return [service, owner, address, ...tenants].join('\n');
 }
 
 function stateText({ state, priority }) {
@@ -112,7 +112,7 @@ function stateText({ state, priority }) {
 
 function summaryOf(replicas, leases) {
   const services = new Set(replicas.map((replica) => replica.service));
-  const tenants = replicas.reduce((sum, replica) => sum + replica.tenants, 0);
+  const tenants = replicas.reduce((sum, replica) => sum + replica.tenants.length, 0);
   const totals = [
     counted(services.size, 'service'),
     counted(replicas.length, 'replica'),

@@ -1,13 +1,13 @@
 // The browser's copy of the sessions. Renewing a session causes no event, so they have to be
 // polled.
 import { get } from './api.js';
+import { ClusterClock, STALE_MS } from './clock.js';
+import { DENIED_MS } from './polled.js';
 
 /**
  * The time between polls, for each page of sessions: with three pages, a poll is due every 3 s.
  */
 const READ_MS = 1000;
-/** The delay after a denial. It is long because the node logs each one. */
-const DENIED_MS = 60_000;
 
 /** Holders renew after a third of the TTL. With only this share left, a renewal is overdue. */
 export const OVERDUE_SHARE = 1 / 2;
@@ -25,6 +25,8 @@ export class Sessions {
   /** When the poll that found these sessions began; -Infinity if they are unknown. */
   polledAt = -Infinity;
   #byId = new Map();
+  #clock = new ClusterClock();
+  #maxAgeMs = Infinity;
   #key;
   #nextPollAt = 0; // when to poll next; Infinity during a poll
 
@@ -40,10 +42,17 @@ export class Sessions {
     return [...this.#read().values()];
   }
 
-  /** Returns the known sessions, and starts a poll in the background if one is due. */
+  /** Returns the sessions unless they are stale, and starts a poll if one is due. */
   #read() {
+    if (this.#maxAgeMs < Infinity && this.#clock.age > this.#maxAgeMs) this.#forget();
     if (performance.now() >= this.#nextPollAt) this.#poll();
     return this.#byId;
+  }
+
+  #forget() {
+    this.#byId = new Map();
+    this.polledAt = -Infinity;
+    this.#maxAgeMs = Infinity;
   }
 
   async #poll() {
@@ -54,11 +63,12 @@ export class Sessions {
       this.#byId = new Map(pages.flat().map((session) => [session.id, session]));
       this.error = null;
       this.polledAt = began;
+      this.#clock.set(0);
+      this.#maxAgeMs = STALE_MS + pages.length * READ_MS;
       this.#nextPollAt = performance.now() + pages.length * READ_MS;
     } catch (error) {
-      this.#byId = new Map();
+      this.#forget();
       this.error = error;
-      this.polledAt = -Infinity;
       this.#nextPollAt = performance.now() + (error.isFinal ? DENIED_MS : READ_MS);
     }
   }

@@ -1,7 +1,7 @@
 // The sessions view: one row for each holder.
 import { nameCell, textCell } from './cells.js';
 import { h, setText } from './dom.js';
-import { findField } from './filters.js';
+import { findField, found } from './filters.js';
 import { count, counted, duration } from './format.js';
 import { go, route } from './route.js';
 import { OVERDUE_SHARE } from './sessions.js';
@@ -17,9 +17,7 @@ function leftText(session) {
   return isExpiring(session) ? duration(left(session)) : `renewing, TTL ${duration(session.ttl)}`;
 }
 
-function matches({ id, owner, identity }, find) {
-  return find === '' || `${id}\n${owner}\n${identity}`.toLowerCase().includes(find.toLowerCase());
-}
+const searchText = ({ id, owner, identity }) => `${id}\n${owner}\n${identity}`;
 
 /** The view. sessions() returns the current Sessions. */
 export class SessionsView {
@@ -70,7 +68,7 @@ export class SessionsView {
     const { find } = route();
     if (this.#find.value !== find) this.#find.value = find;
     const sessions = this.#sessions();
-    const rows = sessions.all().filter((row) => matches(row, find));
+    const rows = found(sessions.all(), find, searchText);
 
     const isLoaded = sessions.polledAt > -Infinity; // a poll has succeeded
     if (sessions.error !== null) {

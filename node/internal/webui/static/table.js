@@ -4,6 +4,7 @@
 // height. The body is as tall as all rows together, so that the scroll bar is right, and a small
 // pool of lines is moved to wherever the user has scrolled, and filled with the rows there.
 import { h } from './dom.js';
+import { route } from './route.js';
 
 /** Rows drawn above and below what is seen, so that scrolling does not show gaps. */
 const MARGIN = 6;
@@ -36,6 +37,8 @@ export class Table {
   #activeId = null; // the row with the keyboard cursor
   #selectedId = null; // the row whose details are open
   #scrollToId = null; // a newly selected row, until it has loaded and been scrolled to
+  #filters = ''; // those of the route, as a string to compare
+  #pressedRow = null; // the row under the pointer when its button went down
   #rowHeight = 0; // of a row, in pixels; 0 until it is measured
   #frame = 0;
   #resizes = new ResizeObserver(() => {
@@ -78,6 +81,10 @@ export class Table {
   /** Shows rows. selectedId is that of the row that is open, or null. */
   show(rows, selectedId) {
     this.#rows = rows;
+    const { prefix, find, show, events } = route();
+    const filters = JSON.stringify([prefix, find, show, events]);
+    if (filters !== this.#filters) this.element.scrollTop = 0; // to the first result
+    this.#filters = filters;
     if (selectedId !== this.#selectedId) this.#scrollToId = selectedId;
     this.#selectedId = selectedId;
     this.draw();
@@ -149,7 +156,9 @@ export class Table {
       {
         role: 'row',
         id: `${this.#name}-${this.#pool.length}`,
-        click: () => this.#choose(line.row),
+        // The line may show another row by the time that the button is released.
+        pointerdown: () => (this.#pressedRow = line.row),
+        click: (event) => this.#choose((event.detail > 0 && this.#pressedRow) || line.row),
       },
       cells,
     );

@@ -26,6 +26,8 @@ const SOON_MS = 3000;
  * after a third of the TTL, so a renewal is overdue when less than half (OVERDUE_SHARE) is left.
  */
 export function isExpiring(leases, row) {
+  if (row.endedAt !== undefined) return false;
+  if (row.evicted) return true;
   const session = leases.sessionOf(row);
   if (session === undefined) return isExpiringByItself(leases, row);
 
@@ -39,10 +41,19 @@ export function isExpiring(leases, row) {
 /** isExpiring for a lease without a known session. */
 function isExpiringByItself(leases, row) {
   const left = leases.left(row);
-  if (row.endedAt !== undefined || left === null) return false;
+  if (left === null) return false;
+  if (lacksTtl(row)) leases.ttls.want(row);
   const isOverdue = left < row.ttl * OVERDUE_SHARE;
   const endsSoonUnrenewed = !row.isRenewed && left < SOON_MS;
-  return row.evicted || isOverdue || endsSoonUnrenewed;
+  return isOverdue || endsSoonUnrenewed;
+}
+
+const lacksTtl = (row) => row.session === NO_SESSION && row.ttl === 0;
+
+/** Whether the page knows too little about a held lease to rule out that it is expiring. */
+export function isUnchecked(leases, row) {
+  if (row.endedAt !== undefined || isExpiring(leases, row)) return false;
+  return leases.left(row) === null || lacksTtl(row);
 }
 
 /**

@@ -4,7 +4,7 @@
 // Each message has lease events, the cluster time (now_ms), and a "position" in the cluster's log.
 // After a disconnect, the watch resumes from its last position, and the node replays what was
 // missed.
-import { Rejection, get, identity, query, rejectionOf } from './api.js';
+import { Rejection, calls, get, identity, query, rejectionOf } from './api.js';
 import { eventsOf } from './sse.js';
 import { Silence, Watchdog } from './watchdog.js';
 import { ENDED, failedWith } from './watchstate.js';
@@ -50,6 +50,11 @@ export class Watch {
   #wake = () => {}; // ends the wait between two connections
   #failures = 0; // since the latest message
   #hideTimer = 0;
+  #canYield = false; // whether it has caught up, so that reconnecting loses no progress
+  // The browser gives the connection to the calls that wait, and this watch resumes after them.
+  #yieldConnection = () => {
+    if (this.#canYield) this.restart();
+  };
   #onVisibilityChange = () => {
     clearTimeout(this.#hideTimer);
     if (document.hidden) {
@@ -63,6 +68,7 @@ export class Watch {
     this.#handlers = handlers;
     this.#position = position;
     document.addEventListener('visibilitychange', this.#onVisibilityChange);
+    calls.addEventListener('stuck', this.#yieldConnection);
     this.#run();
   }
 
@@ -75,6 +81,7 @@ export class Watch {
   close() {
     this.#isClosed = true;
     clearTimeout(this.#hideTimer);
+    calls.removeEventListener('stuck', this.#yieldConnection);
     document.removeEventListener('visibilitychange', this.#onVisibilityChange);
     this.#interruptRun();
   }
@@ -140,6 +147,7 @@ export class Watch {
         if (event.type === 'failure') throw new Rejection(503, message.error);
         if (event.id !== undefined) this.#position = event.id;
         isCurrent ||= endsReplay(message, caughtUpAtMs);
+        this.#canYield = isCurrent && message.position !== '';
         this.#handlers.onMessage(message, isCurrent);
         this.#failures = 0;
       }
@@ -147,6 +155,7 @@ export class Watch {
     } catch (error) {
       return failedWith(signal.reason instanceof Silence ? signal.reason : error);
     } finally {
+      this.#canYield = false;
       watchdog.stop();
     }
   }
