@@ -94,6 +94,9 @@ func (a *app) checkPolicy(path string, q policyQuery) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", path, err)
 	}
+	for _, warning := range policy.Warnings() {
+		a.notice("warning: %s: %v", path, warning)
+	}
 	if q == (policyQuery{}) {
 		return a.show(policyJSON{Policy: policy.Hash()}, func(w io.Writer) {
 			fmt.Fprintf(w, "policy %s is valid\n", policy.Hash())

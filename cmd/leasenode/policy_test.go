@@ -55,3 +55,17 @@ func TestServeRejectsIneffectiveSecuritySettings(t *testing.T) {
 		}
 	}
 }
+
+func TestPolicyCheckWarnsAboutPastedIdentities(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "policy.yaml")
+	for identities, warns := range map[string]bool{
+		"[alice,\u00a0dash]": true, "[\u201cdash\u201d]": true, "\n    - alice, dash": true, "[\"dash \"]": true,
+		"[da\u200bsh]": true, "[alice, dash]": false, "[Jo O\u2019Neil, Z\u00fcrich, \"Team *\"]": false,
+	} {
+		text := "rules:\n  - permissions: [admin]\n    identities: " + identities
+		assert.NoError(t, os.WriteFile(path, []byte(text), 0o600))
+		got := invocation{}.run("policy", "check", path)
+		assert.Equal(t, exitOK, got.code, got.stderr)
+		assert.Equal(t, warns, strings.Contains(got.stderr, "line 2: the identity"), "%s: %s", identities, got.stderr)
+	}
+}

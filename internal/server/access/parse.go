@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"unicode"
 	"unicode/utf8"
 
 	"github.com/leasenode/leasenode/internal/base/flow"
@@ -169,4 +170,34 @@ func (p pattern) validate() error {
 			string(p))
 	}
 	return nil
+}
+
+// Warnings describes the identities in rules that look like mistakes of pasting. They are not errors, because a
+// common name can be any text.
+func (p *Policy) Warnings() (warnings []error) {
+	for _, r := range p.rules {
+		for _, identity := range r.identities {
+			if oddity := identity.oddity(); oddity != "" {
+				warnings = append(warnings, r.line.errorf("the identity %+q has %s, and matches only a name that has it too",
+					string(identity), oddity))
+			}
+		}
+	}
+	return warnings
+}
+
+// oddity returns what is unlikely to be a part of a name in p, or "".
+func (p pattern) oddity() string {
+	text := string(p)
+	first, _ := utf8.DecodeRuneInString(text)
+	switch {
+	case text != strings.TrimSpace(text) || strings.ContainsFunc(text, func(r rune) bool { return !unicode.IsPrint(r) }):
+		return "an invisible character"
+	case unicode.Is(unicode.Quotation_Mark, first):
+		return "a quotation mark"
+	case strings.Contains(text, ","):
+		return "a comma"
+	default:
+		return ""
+	}
 }
