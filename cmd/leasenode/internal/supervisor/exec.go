@@ -59,6 +59,10 @@ func startCommand(args, env []string) (int, error) {
 	if errors.Is(err, syscall.ENOEXEC) && isText(path) {
 		return syscall.ForkExec(shell, append([]string{"sh", path}, args[1:]...), attr)
 	}
+	// The kernel reports a missing interpreter as if the script were missing.
+	if errors.Is(err, syscall.ENOENT) && isText(path) {
+		err = fmt.Errorf(`the interpreter on its "#!" line (does it have CRLF line endings?): %w`, err)
+	}
 	return pid, err
 }
 
