@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"slices"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/base/address"
+	"github.com/leasenode/leasenode/internal/base/smallfile"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -155,6 +157,12 @@ func (a *app) connect(endpoints []string) (clusterClient, error) {
 	if a.tls.Set() {
 		if err := a.tls.ValidateClient("tls-", a.tokenFile != ""); err != nil {
 			return nil, err
+		}
+		// A client would wait for an unreadable file to appear, which looks like an outage.
+		if a.tokenFile != "" && !smallfile.IsStream(a.tokenFile) {
+			if _, err := smallfile.ReadToken(a.tokenFile); err != nil {
+				return nil, fmt.Errorf("load client token: %w", err)
+			}
 		}
 		options = append(options, client.WithTLS(client.TLSFiles(a.tls)))
 	}

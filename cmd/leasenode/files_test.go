@@ -27,9 +27,12 @@ func TestBadFileIsAnErrorThatNamesIt(t *testing.T) {
 		content, want string
 	}{
 		{withToken, "s3cret\nmore\n", "one line"},
-		{withToken, "s3cret\x00", "one line"},
+		{withToken, "s3cret\x00", "UTF-8"},
 		{withToken, strings.Repeat("x", 16<<10+1), "16 KiB"},
-		{[]string{"get", "k", "--tls-ca", bad, "--token-file", "t"}, strings.Repeat("x", 4<<20+1), "4 MiB"},
+		{withToken, "\n", "empty"},
+		{[]string{"status", "--tls-ca", ca, "--token-file", bad + ".missing"}, "", "load client token"},
+		{[]string{"get", "k", "--timeout", "1s", "--tls-ca", ca, "--token-file", bad + "/x"}, "", "load client token"},
+		{[]string{"get", "k", "--tls-ca", bad, "--token-file", os.DevNull}, strings.Repeat("x", 4<<20+1), "4 MiB"},
 		{[]string{"get", "k", "--tls-ca", ca, "--tls-cert", ca, "--tls-key", bad}, strings.Repeat("x", 4<<20+1), "4 MiB"},
 		{[]string{"policy", "check", bad}, strings.Repeat("#", 1<<20+1), "1 MiB"},
 	} {

@@ -167,7 +167,7 @@ func TestDevPortInUseCreatesNoDirectory(t *testing.T) {
 func TestSuggestedCommandsRepeatTheClusterFlags(t *testing.T) {
 	const flags = "--endpoints h1:1 --cluster-id c1 --tls-cert a.pem --tls-key a-key.pem --tls-ca ca.pem"
 	store, _ := pausedStore()
-	i := invocation{cluster: fakeCluster{Store: store}, env: []string{"LEASENODE_TOKEN_FILE=a.token"}}
+	i := invocation{cluster: fakeCluster{Store: store}, env: []string{"LEASENODE_TOKEN_FILE=" + os.DevNull}}
 	got := i.run(strings.Fields("acquire k --owner o --ttl 1m " + flags)...)
 	assert.Contains(t, got.stdout, "leasenode renew k --owner o --epoch 1 --ttl 1m "+flags+"\n")
 	got = i.run(strings.Fields("release k --owner o --epoch 1 --token-file b.token")...)

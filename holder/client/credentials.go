@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os"
 	"sync/atomic"
 
 	"google.golang.org/grpc/credentials"
@@ -23,8 +22,9 @@ type TLSFiles struct{ Cert, Key, CA string }
 
 // WithTokenFile authenticates with the bearer token in a file instead of a client certificate. It
 // requires [WithTLS]. The file is reread so that the token can be rotated, and calls fail if it is
-// unreadable. It must have one line and at most 16 KiB; otherwise [Dial] fails, or a running client
-// logs an error and keeps its previous token. An empty path means no token.
+// unreadable, which the client logs. It must have one line that is not blank, and at most 16 KiB;
+// otherwise [Dial] fails, or a running client logs an error and keeps its previous token. An empty
+// path means no token.
 func WithTokenFile(path string) Option {
 	if path == "" {
 		return func(c *conns) { c.dialer.token = nil }
@@ -41,11 +41,11 @@ func WithToken(token string) Option {
 type tokenSource struct {
 	path  string
 	fixed string // used if path is empty
-	// onReloadError is called when the file becomes invalid, so that the previous token stays in use.
+	// onReloadError is called when the file becomes unreadable, or invalid after it was valid.
 	onReloadError func(error)
 
 	previous atomic.Pointer[string] // the last valid token in the file
-	stale    atomic.Bool            // the file has been invalid since then
+	stale    atomic.Bool            // the file has been reported since then
 }
 
 func (s *tokenSource) read() (string, error) {
@@ -53,24 +53,30 @@ func (s *tokenSource) read() (string, error) {
 		return smallfile.ParseToken([]byte(s.fixed))
 	}
 	token, err := smallfile.ReadToken(s.path)
+	if err == nil && token == "" {
+		err = fmt.Errorf("read %s: the file is empty: %w a token", s.path, smallfile.ErrRejected)
+	}
 	if err == nil {
 		s.previous.Store(&token)
 		s.stale.Store(false)
 		return token, nil
 	}
-	previous := s.previous.Load()
-	if previous == nil || !errors.Is(err, smallfile.ErrRejected) {
+	previous, invalid := s.previous.Load(), errors.Is(err, smallfile.ErrRejected)
+	if previous == nil && invalid {
 		return "", err
 	}
 	if reported := s.stale.Swap(true); !reported {
 		s.onReloadError(err)
+	}
+	if !invalid {
+		return "", err
 	}
 	return *previous, nil
 }
 
 // check rejects a token that no call could send. A missing file may yet appear, and a pipe can be read only once.
 func (s *tokenSource) check() error {
-	if info, err := os.Stat(s.path); err == nil && !info.Mode().IsRegular() {
+	if smallfile.IsStream(s.path) {
 		return nil
 	}
 	if _, err := s.read(); errors.Is(err, smallfile.ErrRejected) {
@@ -116,7 +122,11 @@ func (c *conns) loadCredentials() error {
 	}
 	if c.dialer.token != nil {
 		c.dialer.token.onReloadError = func(err error) {
-			c.availability.Log.Error("the token file is invalid; keeping the previous token", "error", err)
+			if errors.Is(err, smallfile.ErrRejected) {
+				c.availability.Log.Error("the token file is invalid; keeping the previous token", "error", err)
+			} else {
+				c.availability.Log.Error("cannot read the token file; calls fail until it is readable", "error", err)
+			}
 		}
 		if err := c.dialer.token.check(); err != nil {
 			return err

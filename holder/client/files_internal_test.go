@@ -63,7 +63,7 @@ func TestInvalidTokenFileKeepsThePreviousToken(t *testing.T) {
 		path:          filepath.Join(t.TempDir(), "token"),
 		onReloadError: func(err error) { reports = append(reports, err) },
 	}
-	for _, step := range [][2]string{{"a", "a"}, {"b\x00", "a"}, {"b\nb", "a"}, {"c", "c"}} {
+	for _, step := range [][2]string{{"a", "a"}, {"b\x00", "a"}, {"b\nb", "a"}, {"", "a"}, {"c", "c"}} {
 		require.NoError(t, os.WriteFile(source.path, []byte(step[0]), 0o600))
 		token, err := source.read()
 		require.NoError(t, err)
@@ -71,6 +71,22 @@ func TestInvalidTokenFileKeepsThePreviousToken(t *testing.T) {
 	}
 	require.Len(t, reports, 1)
 	require.ErrorContains(t, reports[0], source.path)
+}
+
+func TestMissingTokenFileIsReportedOnceAndMayAppear(t *testing.T) {
+	var reports []error
+	source := &tokenSource{
+		path:          filepath.Join(t.TempDir(), "token"),
+		onReloadError: func(err error) { reports = append(reports, err) },
+	}
+	require.NoError(t, source.check())
+	_, err := source.read()
+	require.ErrorContains(t, err, source.path)
+	require.Equal(t, []error{err}, reports)
+
+	require.NoError(t, os.WriteFile(source.path, []byte("a"), 0o600))
+	_, err = source.read()
+	require.NoError(t, err)
 }
 
 // Nodes, proxies and the CLI load their files with the same code.

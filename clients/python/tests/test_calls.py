@@ -149,6 +149,10 @@ class CallTest(Case):
                 leasenode.Client()
         pathlib.Path(file.name).write_bytes(b"a\r\n")
         self.assertEqual(self.enterContext(leasenode.Client())._token(), "a")
+        for path in file.name + ".missing", os.path.dirname(file.name):
+            os.environ["LEASENODE_TOKEN_FILE"] = path
+            with self.assertRaisesRegex(leasenode.LeaseError, f"^INVALID: .*{path}"):
+                leasenode.Client()
 
     def check_abandoned(self, spoil):
         """Checks that a holder that has given up a grant does not use a second copy of it.

@@ -103,7 +103,7 @@ func splitBlocks(text string) ([]block, error) {
 	var open *block
 	var body strings.Builder
 	for i, line := range strings.Split(text, "\n") {
-		line = strings.Trim(line, " \t\r")
+		line = strings.TrimSpace(line)
 		switch {
 		case strings.HasPrefix(line, "#"):
 		case open == nil && begin.MatchString(line):

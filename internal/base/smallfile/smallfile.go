@@ -45,6 +45,12 @@ func ReadUpTo(path string, limit int) ([]byte, error) {
 	return content, nil
 }
 
+// IsStream reports whether path is a pipe or a device, whose content may be readable only once.
+func IsStream(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && !info.Mode().IsRegular() && !info.IsDir()
+}
+
 // ReadText is like [Read] for a UTF-8 file. It removes byte order marks, of which joined files can have several.
 func ReadText(path string) ([]byte, error) { return readText(path, MaxBytes) }
 

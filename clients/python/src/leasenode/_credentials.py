@@ -1,10 +1,10 @@
 """TLS files and tokens, which can change while a client runs."""
 
 import asyncio
-import contextlib
 import math
 import os
 import ssl
+import stat
 from collections.abc import Callable
 
 from ._clock import now
@@ -107,15 +107,20 @@ class TokenFile:
             content = file.read(MAX_TOKEN_BYTES + 1)
         require(len(content) <= MAX_TOKEN_BYTES, field, TOKEN_RULE)
         require(b"\0" not in content, field, "saved as UTF-8, not as UTF-16 or binary")
-        return parse_token(decode(content), field)
+        token = parse_token(decode(content), field)
+        require(token, field, "present, but the file is empty")
+        return token
 
 
 def token_file(path: str) -> TokenFile:
     """Returns the source for a token file, or raises INVALID if it has no valid token."""
     source = TokenFile(path)
-    if os.path.isfile(path):  # a missing file may appear later, and a pipe can be read only once
-        with contextlib.suppress(OSError):
+    try:
+        mode = os.stat(path).st_mode
+        if stat.S_ISREG(mode) or stat.S_ISDIR(mode):  # a pipe can be read only once
             source()
+    except OSError as error:
+        require(False, f"the token in {path}", f"readable: {error.strerror}")
     return source
 
 

@@ -103,7 +103,7 @@ def split_blocks(text: str) -> list[Block]:
     blocks: list[Block] = []
     block: Block | None = None
     for number, line in enumerate(text.split("\n"), 1):
-        line = line.strip(" \t\r")
+        line = line.strip()
         if line.startswith("#"):
             continue
         begin = re.fullmatch(r"-----BEGIN ([^-]+)-----", line)
