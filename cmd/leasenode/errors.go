@@ -163,7 +163,8 @@ func (a *app) failJSON(err error) {
 
 // message formats err as one line, with advice.
 func (a *app) message(err error) string {
-	lines := strings.FieldsFunc(err.Error(), func(r rune) bool { return r == '\n' || r == '\r' })
+	escaped := strings.NewReplacer("\r\n", "\n", "\r", `\r`).Replace(err.Error())
+	lines := strings.FieldsFunc(escaped, func(r rune) bool { return r == '\n' })
 	text := strings.Join(lines, "; ")
 	hint := wire.Hint(err)
 	if before, after, found := strings.Cut(text, hint+": "); hint != "" && found {
@@ -187,6 +188,8 @@ func (a *app) message(err error) string {
 	case lease.CodeOf(err) == lease.CodeUnavailable && hint == "":
 		return fmt.Sprintf(`%s; tried %s; %s`,
 			text, strings.Join(a.endpoints, ", "), a.remedy(client.IsServerError(err)))
+	case lease.CodeOf(err) == lease.CodeUnauthenticated && a.tokenFile != "":
+		return fmt.Sprintf(`%s; check that %s has only the token, without quotes or "Bearer"`, text, a.tokenFile)
 	case isUnavailable(err):
 		return fmt.Sprintf(`%s; tried %s`, text, strings.Join(a.endpoints, ", "))
 	default:

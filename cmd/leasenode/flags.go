@@ -96,6 +96,10 @@ func applyEnvironment(cmd *cobra.Command, env []string) error {
 			}
 			return
 		}
+		if err := checkEnd(value); err != nil && !isList(f) {
+			firstErr = usagef("invalid environment variable %s: %v", envName(f.Name), err)
+			return
+		}
 		if err := cmd.Flags().Set(f.Name, value); err != nil {
 			firstErr = usagef("invalid environment variable %s=%s for --%s: %v",
 				envName(f.Name), value, f.Name, rootCause(err))

@@ -54,7 +54,7 @@ func TestCommandsUseOrRejectConnectionFlags(t *testing.T) {
 		help := invocation{}.run(append(subcommand, "--help")...).stdout
 		for _, flags := range []string{
 			"--endpoints bogus",
-			"--cluster-id bogus\x00",
+			"--cluster-id bogus\x00id",
 			"--token-file bogus",
 			"--tls-ca bogus --tls-cert bogus --tls-key bogus",
 		} {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"errors"
 	"strings"
 	"testing"
 
@@ -10,6 +11,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/lease"
 )
 
 func TestOptionsOfTheUsersCommandAreNotOurs(t *testing.T) {
@@ -94,4 +96,38 @@ func TestUnusableInputIsRejectedWhereItEnters(t *testing.T) {
 		assert.Equal(t, exitUsage, got.code, args)
 		assert.Contains(t, got.stderr, want, args)
 	}
+}
+
+func TestTrailingControlCharacterIsRejected(t *testing.T) {
+	t.Chdir(t.TempDir())
+	for _, args := range []string{
+		"serve --data-dir=x\r", "proxy --sqlite store\r -- app", "backup save b\r", "backup save -- b\r",
+		"cert client bob\r", "cert token bob\r", "status\r", "get k --timeout 1s\r", "lock k\r -- true",
+	} {
+		got := invocation{}.run(strings.Split(args, " ")...)
+		assert.Equal(t, exitUsage, got.code, "%q", args)
+		assert.Regexp(t, `\\r" ends with a control character.*CRLF`, got.stderr, "%q", args)
+	}
+	got := invocation{env: []string{"LEASENODE_DATA_DIR=x\r"}}.run("serve")
+	assert.Equal(t, exitUsage, got.code)
+	assert.Regexp(t, `LEASENODE_DATA_DIR.*CRLF`, got.stderr)
+
+	root := (&app{output: newChoice("table", "json")}).rootCommand()
+	for _, args := range []string{
+		"lock k -- printf a\r", "proxy -- app \n", "database exec s/k -- app \t", "guard 3 4 1s -- app \r",
+		"status --endpoints a:1\r", "status --endpoints=a:1\n",
+	} {
+		assert.NoError(t, checkArgumentEnds(root, strings.Split(args, " ")), "%q", args)
+	}
+	assert.NoError(t, checkEnd("job "))
+	got = invocation{cluster: fakeCluster{}, env: []string{"LEASENODE_ENDPOINTS=a:1\r"}}.run("settings", "get")
+	assert.Equal(t, exitOK, got.code, got.stderr)
+}
+
+func TestErrorShowsACarriageReturn(t *testing.T) {
+	assert.Equal(t, `open a\r/b; c`, new(app).message(errors.New("open a\r/b\r\nc")))
+}
+
+func TestRejectedTokenNamesItsFile(t *testing.T) {
+	assert.Contains(t, (&app{tokenFile: "a.token"}).message(lease.ErrUnauthenticated), "a.token")
 }

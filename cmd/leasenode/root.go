@@ -83,6 +83,9 @@ func run(ctx context.Context, p process) int {
 	if err != nil {
 		a.args = ours
 	} else {
+		err = checkArgumentEnds(root, p.args)
+	}
+	if err == nil {
 		cmd, err = root.ExecuteContextC(ctx)
 	}
 	if err != nil {
