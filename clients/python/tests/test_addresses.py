@@ -17,3 +17,9 @@ class EndpointListTest(unittest.TestCase):
                     else:
                         with self.assertRaisesRegex(leasenode.LeaseError, "endpoints must be"):
                             leasenode.Client(endpoints)
+
+    def test_errors_omit_passwords(self) -> None:
+        for endpoint in "http://u:secret@a:1", "u:secret@a:1", "http://u:secret,x@a:1":
+            with self.assertRaisesRegex(leasenode.LeaseError, "endpoints must be") as caught:
+                leasenode.Client(endpoint)
+            self.assertNotIn("secret", str(caught.exception))

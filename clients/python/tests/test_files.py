@@ -88,6 +88,22 @@ class FilesTest(unittest.TestCase):
         self.assertEqual(len(warnings), 1)
         self.assertIn(path, warnings[0])
 
+    def pipe(self, data: bytes) -> str:
+        """Returns the path of a pipe that is empty after the first read."""
+        reader, writer = os.pipe()
+        self.addCleanup(os.close, reader)
+        os.write(writer, data)
+        os.close(writer)
+        return f"/dev/fd/{reader}"
+
+    def test_pipes_are_read_once(self) -> None:
+        token = Token(token_file(self.pipe(b"a")), self.fail)
+        tls = TLS(None, **{**self.clean, "key": self.pipe(content("key", {}))})
+        self.write("ca", content("ca", {}) + b"\n")
+        for _ in range(2):
+            self.assertEqual(asyncio.run(token.header()), {"Authorization": "Bearer a"})
+            self.handshake(tls.context(self.fail))
+
     def test_copy_without_memfd_is_removed(self) -> None:
         with mock.patch.object(_pem, "os", mock.Mock(spec=["path"], path=os.path)):
             self.load("key", self.write("saved", content("key", {"text": " {key}"})))

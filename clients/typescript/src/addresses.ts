@@ -11,7 +11,7 @@ export function listItems(list: string): string[] {
  */
 export function endpointURL(endpoint: string, scheme: string): string | undefined {
   const [, given, written = '', port, path = ''] =
-    /^(https?:\/\/)?(\[[^\]]+\]|[^:/]+)(?::(\d+))?(\/[^?#]*)?$/.exec(endpoint) ?? [];
+    /^(https?:\/\/)?(\[[^\]]+\]|[^:/]+)(?::(\d+))?((?!.*:\/\/)\/[^?#;"']*)?$/.exec(endpoint) ?? [];
   const host = written.includes(':') ? written : written.replace(/^\[(.*)\]$/, '$1');
   const isComplete = given !== undefined || (port !== undefined && path === '');
   const url = `${given ?? scheme}${host}${port ? `:${port}` : ''}${path}`;

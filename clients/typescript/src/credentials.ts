@@ -112,8 +112,12 @@ function reloading<T>({ field, paths, warn }: Files, parse: (texts: Texts) => T)
   };
 
   try {
+    const reloadable = paths.every((path) => !path || fs.statSync(path).isFile());
     const texts = paths.map((path) => (path ? fs.readFileSync(path, 'utf8') : undefined));
     parseIfChanged(texts);
+    if (!reloadable) {
+      return async () => latest!.value; // another read of a pipe could hang
+    }
   } catch (error) {
     throw invalid(error);
   }

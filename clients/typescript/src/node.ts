@@ -44,6 +44,7 @@ interface Modules {
   'node:fs': {
     promises: { readFile(path: string, encoding: 'utf8'): Promise<string> };
     readFileSync(path: string, encoding: 'utf8'): string;
+    statSync(path: string): { isFile(): boolean };
     write(fd: number, text: string, done: () => void): void;
   };
   'node:http': HTTP;

@@ -40,7 +40,7 @@ export interface ClientOptions {
   onWarning?: (message: string) => void;
   /** The timeout of a call, including retries. Default: 10 s. */
   timeoutMs?: number;
-  /** The bearer token. A function is called for every attempt. */
+  /** The bearer token, which requires HTTPS. A function is called for every attempt. */
   token?: string | (() => string | Promise<string>);
   /** The path of a file with the bearer token, which is reloaded when it changes. Node.js only. */
   tokenFile?: string | undefined;
@@ -151,10 +151,21 @@ function endpointURLs({ endpoints, tls, token, tokenFile }: ClientOptions): stri
       limit,
     );
   }
+  // Checked first: a separator can split a password, and the other errors quote an item.
+  if (items.some((item) => item.includes('@'))) {
+    throw new InvalidError('endpoints', 'has "@", as in user:password@', limit);
+  }
   return items.map((endpoint) => {
     const url = endpointURL(endpoint, scheme);
-    if (url === undefined || (tls && !url.startsWith(scheme))) {
+    if (url === undefined) {
       throw new InvalidError('endpoints', `has ${JSON.stringify(endpoint)}`, limit);
+    }
+    if (scheme === 'https://' && !url.startsWith(scheme)) {
+      throw new InvalidError(
+        'endpoints',
+        `has ${JSON.stringify(endpoint)}`,
+        'https URLs with TLS or a token',
+      );
     }
     return url;
   });

@@ -9,7 +9,8 @@ import { newTransport, withEnvironment } from '../dist/cjs/options.js';
 const table = new URL('../../testdata/endpoints.json', import.meta.url);
 
 test('lists of endpoints mean the same as in the other clients', () => {
-  for (const { name, list, urls } of JSON.parse(readFileSync(table, 'utf8')).cases) {
+  for (const row of JSON.parse(readFileSync(table, 'utf8')).cases) {
+    const { name, list, typescript: urls = row.urls } = row;
     process.env.LEASENODE_ENDPOINTS = list;
     for (const options of [withEnvironment({}), { endpoints: list.split(',') }]) {
       const parse = () => newTransport({ ...options, fetch: assert.fail }).endpoints.configured;
@@ -19,6 +20,25 @@ test('lists of endpoints mean the same as in the other clients', () => {
         assert.throws(parse, { reason: 'INVALID' }, name);
       }
     }
+  }
+});
+
+test('a token requires https', () => {
+  for (const option of [{ token: 't' }, { token: () => 't' }, { tokenFile: 'unread' }]) {
+    const options = { endpoints: ['https://a:1', 'http://b:2'], ...option };
+    assert.throws(() => newTransport(options), /https URLs/);
+  }
+  const { endpoints } = newTransport({ endpoints: ['a:1'], token: 't', fetch: assert.fail });
+  endpoints.setMembers(new Map([['n2', 'b:2']]), endpoints.current);
+  assert.deepEqual(endpoints.known, ['https://a:1', 'https://b:2']);
+});
+
+test('errors omit passwords', () => {
+  for (const endpoint of ['http://u:secret@a:1', 'u:secret@a:1', 'http://u:secret,x@a:1']) {
+    assert.throws(
+      () => newTransport({ endpoints: [endpoint] }),
+      ({ reason, message }) => reason === 'INVALID' && !message.includes('secret'),
+    );
   }
 });
 

@@ -1,6 +1,7 @@
 // Loads the files of clients/testdata/files.json, which explains its fields.
 
 import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -63,4 +64,14 @@ test('files as users save them', async (t) => {
       });
     }
   }
+});
+
+test('a pipe is read once', () => {
+  const script = `
+    import { fileToken } from '${new URL('../dist/credentials.js', import.meta.url)}';
+    const token = fileToken('/dev/stdin', () => console.log('read again'));
+    console.log(await token(), await token());`;
+  const command = 'echo secret | "$0" --input-type=module --eval "$1"';
+  const output = execFileSync('sh', ['-c', command, process.execPath, script]);
+  assert.equal(String(output), 'secret secret\n');
 });

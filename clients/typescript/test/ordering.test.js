@@ -6,7 +6,7 @@ import test from 'node:test';
 import { setImmediate } from 'node:timers/promises';
 import { Client, FencedError, Holder, UnavailableError } from 'leasenode';
 
-const nodes = ['http://127.0.0.1:7201'];
+const nodes = ['https://127.0.0.1:7201'];
 const never = () => new Promise(() => {});
 const record = (epoch) => ({
   key: 'k',

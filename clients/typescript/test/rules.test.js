@@ -133,7 +133,7 @@ test('token is read again for each attempt', async () => {
     }
     throw new TypeError('fetch failed');
   };
-  const client = new Client(['http://127.0.0.1:7201'], {
+  const client = new Client(['https://127.0.0.1:7201'], {
     fetch,
     token: async () => `token ${seen.length}`,
   });

@@ -2,7 +2,7 @@
 
 import { Client, HeldError, Holder, LeaseError, type Lease } from 'leasenode';
 
-const client = new Client(['http://127.0.0.1:7201'], { token: async () => 'secret' });
+const client = new Client(['https://127.0.0.1:7201'], { token: async () => 'secret' });
 
 export async function correct(signal: AbortSignal): Promise<bigint> {
   const { epoch, remainingMs } = await client.acquire({

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from ._errors import require
 
-ENDPOINT = r"(https?://)?(\[[^\]]+\]|[^:/]+)(?::([0-9]{1,5}))?(/[^?#]*)?"
+ENDPOINT = r"""(https?://)?(\[[^\]]+\]|[^:/]+)(?::([0-9]{1,5}))?((?!.*://)/[^?#;"']*)?"""
 LIMIT = 'addresses such as ["http://10.0.0.1:7201"], given here or in LEASENODE_ENDPOINTS'
 
 
@@ -20,6 +20,8 @@ def parse_endpoints(endpoints: str | Sequence[str], scheme: str) -> list[str]:
     """
     lists = [endpoints] if isinstance(endpoints, str) else list(endpoints)
     require(all(isinstance(text, str) for text in lists), "endpoints", LIMIT)
+    # Checked first: a separator can split a password, and the other errors quote an item.
+    require("@" not in "".join(lists), "endpoints", 'free of "@", as in user:password@')
     urls = [endpoint_url(item, scheme) for item in re.findall(r"[^,\s\ufeff]+", ",".join(lists))]
     require(urls, "endpoints", LIMIT)
     schemes_match = all(url.startswith(scheme) for url in urls)

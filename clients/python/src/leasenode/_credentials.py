@@ -4,7 +4,6 @@ import asyncio
 import math
 import os
 import ssl
-import stat
 from collections.abc import Callable
 
 from ._clock import now
@@ -28,6 +27,8 @@ class TLS:
         self._context = context
         self._paths = [os.path.abspath(path) if path else "" for path in (ca, cert, key)]
         self._versions: list[tuple[int, ...]] = []
+        # Another read of a pipe could hang.
+        self._reloadable = all(os.path.isfile(path) for path in self._paths if path)
         try:
             self._reload()
         except OSError as error:
@@ -38,7 +39,8 @@ class TLS:
     def context(self, warn: Callable[[str], None]) -> ssl.SSLContext:
         """Returns the current context, after reloading any files that have changed."""
         try:
-            self._reload()
+            if self._reloadable:
+                self._reload()
         except OSError as error:
             warn(f"cannot reload the TLS files; the previous ones stay in use: {error}")
 
@@ -112,16 +114,17 @@ class TokenFile:
         return token
 
 
-def token_file(path: str) -> TokenFile:
+def token_file(path: str) -> Callable[[], str]:
     """Returns the source for a token file, or raises INVALID if it has no valid token."""
     source = TokenFile(path)
+    reloadable = os.path.isfile(path)  # another read of a pipe could hang
     try:
-        mode = os.stat(path).st_mode
-        if stat.S_ISREG(mode) or stat.S_ISDIR(mode):  # a pipe can be read only once
-            source()
+        token = source()
     except OSError as error:
         require(False, f"the token in {path}", f"readable: {error.strerror}")
-    return source
+    if reloadable:
+        return source
+    return lambda: token
 
 
 class Token:
