@@ -53,7 +53,7 @@ func (n *Node) openCertificate(use string, files tlsfiles.Files, ports ...*net.L
 		return nil, nil
 	}
 	onReloadError := func(err error) { n.deps.Logger.Error(tlsfiles.Summary(err), "error", err) }
-	source, err := tlsfiles.Open(files, onReloadError, n.certificateChecks(use)...)
+	source, err := tlsfiles.OpenWith(&n.files, files, onReloadError, n.certificateChecks(use)...)
 	if err != nil {
 		return nil, fmt.Errorf("%s TLS: %w", use, err)
 	}

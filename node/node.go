@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/base/smallfile"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
@@ -76,6 +77,8 @@ type Node struct {
 	err       error
 	closeOnce sync.Once
 	closeErr  error
+
+	files smallfile.Reader // reads the certificates
 }
 
 // Open is [Start] followed by [Node.Enter]. ctx limits only the startup. On error, nothing is left

@@ -34,7 +34,8 @@ func (n *Node) openIssuers(context.Context) (err error) {
 
 // openPolicy reads the policy, which reloadLoop keeps up to date.
 func (n *Node) openPolicy() (*access.Control, error) {
-	text, err := smallfile.ReadUpTo(n.cfg.Policy, access.MaxPolicyBytes)
+	reader := new(smallfile.Reader)
+	text, err := reader.ReadUpTo(n.cfg.Policy, access.MaxPolicyBytes)
 	if err != nil {
 		return nil, fmt.Errorf("read the policy: %w", err)
 	}
@@ -44,6 +45,7 @@ func (n *Node) openPolicy() (*access.Control, error) {
 	}
 	n.policy = &policyFile{
 		path:       n.cfg.Policy,
+		reader:     reader,
 		logger:     n.deps.Logger,
 		issuers:    n.issuers,
 		control:    access.NewControl(n.issuers.Apply(policy)),
@@ -65,6 +67,7 @@ func (n *Node) keyQuotas() []protocol.PrefixQuota {
 // policyFile is the source of the policy. After the start only reloadLoop changes it.
 type policyFile struct {
 	path       string
+	reader     *smallfile.Reader
 	logger     hclog.Logger
 	control    *access.Control // has the policy in force, which the servers consult
 	issuers    *jwtauth.Issuers
@@ -95,7 +98,7 @@ func (p *policyFile) reload() {
 
 // read returns the file's content. Of consecutive failures, it logs only the first.
 func (p *policyFile) read() (text []byte, ok bool) {
-	text, err := smallfile.ReadUpTo(p.path, access.MaxPolicyBytes)
+	text, err := p.reader.ReadUpTo(p.path, access.MaxPolicyBytes)
 	wasUnreadable := p.unreadable.Swap(err != nil)
 	if err != nil && !wasUnreadable {
 		p.logger.Error("cannot read the policy; keeping the previous one", "error", err)
@@ -115,7 +118,7 @@ func (p *policyFile) apply(text []byte) {
 	policy, err := access.Parse(text)
 	if err == nil {
 		// If an issuer's key file is missing, its clients could not authenticate, and would lose their leases.
-		err = jwtauth.CheckKeyFiles(policy)
+		err = p.issuers.CheckKeyFiles(policy)
 	}
 	p.invalid.Store(err != nil)
 	if err != nil {

@@ -94,3 +94,20 @@ func TestPolicyReloadWaitsForKeyFile(t *testing.T) {
 		t.Error("the policy was not applied when its key file appeared")
 	}
 }
+
+func TestPolicyFromAPipeIsReadOnce(t *testing.T) {
+	r, w, err := os.Pipe()
+	require.NoError(t, err)
+	defer r.Close()
+	_, err = w.WriteString("rules: [{identities: [a], permissions: [admin]}]\n")
+	require.NoError(t, err)
+	require.NoError(t, w.Close())
+	cfg := Config{DataDir: t.TempDir(), Policy: fmt.Sprintf("/dev/fd/%d", r.Fd())}
+	n := &Node{cfg: cfg, deps: SystemDeps(hclog.NewNullLogger())}
+	require.NoError(t, n.openIssuers(t.Context()))
+	defer n.issuers.Close()
+	_, err = n.openPolicy()
+	require.NoError(t, err)
+	n.policy.reload()
+	assert.Zero(t, reloadFailed(t, n))
+}

@@ -88,8 +88,8 @@ func (a *app) certNodeCommand(dir *string) *cobra.Command {
 				return usagef("the list of hosts is empty: provide a DNS name or an IP address")
 			}
 			for _, host := range hosts {
-				if !address.IsHost(strings.TrimPrefix(host, "*.")) {
-					return usagef("invalid HOST %q: must be a DNS name or an IP address, without a port", host)
+				if !address.IsHost(strings.TrimPrefix(host, "*.")) || strings.Contains(host, "%") {
+					return usagef("invalid HOST %q: must be a DNS name or an IP address, without a port or a zone", host)
 				}
 			}
 			return a.issue(*dir, certs.Request{Name: args[0], Hosts: hosts}, "tls", "peer-tls")

@@ -57,7 +57,7 @@ type dialFunc func(endpoints []string, options ...client.Option) (clusterClient,
 func dialCluster(endpoints []string, options ...client.Option) (clusterClient, error) {
 	client, err := client.Dial(endpoints, options...)
 	if invalid, ok := errors.AsType[*lease.InvalidError](err); ok && invalid.Field == "endpoints" {
-		return nil, usagef("invalid --endpoints %s: %w", strings.Join(endpoints, ","), err)
+		return nil, usagef("invalid --endpoints %s: %w", address.Redact(strings.Join(endpoints, ",")), err)
 	}
 	if err != nil {
 		return nil, &usageError{err}
@@ -84,7 +84,7 @@ func (a *app) endpointAddresses() ([]string, error) {
 	for _, endpoint := range a.endpoints {
 		addr, err := address.Endpoint(endpoint, scheme)
 		if err != nil {
-			return nil, usagef("invalid --endpoints %q: must be %v", endpoint, err)
+			return nil, usagef("invalid --endpoints %q: must be %v", address.Redact(endpoint), err)
 		}
 		if strings.HasPrefix(addr, ":") {
 			return nil, usagef("invalid --endpoints %q: must be host:port, but has no host (unset variable?)", endpoint)
@@ -151,6 +151,15 @@ func (a *app) connect(endpoints []string) (clusterClient, error) {
 	if a.failFast {
 		options = append(options, client.WithFailFast())
 	}
+	a.credentialsOnce.Do(func() { a.credentials, a.credentialsErr = a.credentialOptions() })
+	if a.credentialsErr != nil {
+		return nil, a.credentialsErr
+	}
+	return a.dial(endpoints, append(options, a.credentials...)...)
+}
+
+// credentialOptions returns the options for --token-file and the TLS flags.
+func (a *app) credentialOptions() (options []client.Option, _ error) {
 	if a.tokenFile != "" {
 		options = append(options, client.WithTokenFile(a.tokenFile))
 	}
@@ -166,7 +175,7 @@ func (a *app) connect(endpoints []string) (clusterClient, error) {
 		}
 		options = append(options, client.WithTLS(client.TLSFiles(a.tls)))
 	}
-	return a.dial(endpoints, options...)
+	return options, nil
 }
 
 // withCluster calls f with a client of --endpoints.

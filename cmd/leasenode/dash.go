@@ -25,6 +25,9 @@ func missingDash(root *cobra.Command, args []string) (cmd *cobra.Command, ours [
 	}
 
 	for i, seen := 0, 0; i < len(args); i++ {
+		if seen > 0 && (args[i] == "-h" || args[i] == "--help") { // the operand is the user's command if $KEY is unset
+			continue
+		}
 		if isFlag := len(args[i]) > 1 && args[i][0] == '-'; isFlag {
 			flag, hasValue := lookupFlag(cmd, args[i])
 			if flag == nil { // "--", a request for help, or a mistake that cobra reports

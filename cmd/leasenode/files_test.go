@@ -32,7 +32,7 @@ func TestBadFileIsAnErrorThatNamesIt(t *testing.T) {
 		{withToken, "\n", "empty"},
 		{[]string{"status", "--tls-ca", ca, "--token-file", bad + ".missing"}, "", "load client token"},
 		{[]string{"get", "k", "--timeout", "1s", "--tls-ca", ca, "--token-file", bad + "/x"}, "", "load client token"},
-		{[]string{"get", "k", "--tls-ca", bad, "--token-file", os.DevNull}, strings.Repeat("x", 4<<20+1), "4 MiB"},
+		{[]string{"get", "k", "--tls-ca", bad, "--tls-cert", bad, "--tls-key", bad}, strings.Repeat("x", 4<<20+1), "4 MiB"},
 		{[]string{"get", "k", "--tls-ca", ca, "--tls-cert", ca, "--tls-key", bad}, strings.Repeat("x", 4<<20+1), "4 MiB"},
 		{[]string{"policy", "check", bad}, strings.Repeat("#", 1<<20+1), "1 MiB"},
 	} {

@@ -131,3 +131,29 @@ func TestErrorShowsACarriageReturn(t *testing.T) {
 func TestRejectedTokenNamesItsFile(t *testing.T) {
 	assert.Contains(t, (&app{tokenFile: "a.token"}).message(lease.ErrUnauthenticated), "a.token")
 }
+
+func TestHelpFlagBetweenOperandsIsNotOurs(t *testing.T) {
+	for _, args := range []string{"lock pg_dump -h db", "lock man --help ls", "database exec psql -h db"} {
+		got := invocation{}.run(strings.Fields(args)...)
+		assert.Equal(t, exitUsage, got.code, args)
+		assert.Contains(t, got.stderr, `requires "--" before the command`, args)
+	}
+}
+
+func TestEndpointErrorsOmitThePassword(t *testing.T) {
+	for _, endpoint := range []string{"http://u:s3cret@a:1", "u:s3cret@a:1", "https://u:p@/s3cret@a:1"} {
+		got := invocation{}.run("get", "k", "--endpoints", endpoint)
+		assert.Equal(t, exitUsage, got.code)
+		_, err := dialCluster([]string{endpoint})
+		for _, message := range []string{got.stderr, err.Error()} {
+			assert.Contains(t, message, "xxxxx@a:1")
+			assert.NotContains(t, message, "s3cret")
+		}
+	}
+}
+
+func TestCertNodeRejectsAZone(t *testing.T) {
+	got := invocation{}.run("cert", "node", "n2", "fe80::1%eth0", "--dir", t.TempDir())
+	assert.Equal(t, exitUsage, got.code)
+	assert.Contains(t, got.stderr, "or a zone")
+}

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/supervisor"
+	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/base/address"
 	"github.com/leasenode/leasenode/internal/base/logqueue"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
@@ -59,6 +60,11 @@ type app struct {
 	// diagnostics queues messages for stderr. It is nil for short commands, which write directly.
 	diagnostics *logqueue.Writer
 	logsJSON    bool // --log-format is json
+
+	// credentials is set by the first call of connect. All clients share it, since a pipe can be read only once.
+	credentials     []client.Option
+	credentialsErr  error
+	credentialsOnce sync.Once
 }
 
 // defaultEndpoints are the default addresses of "leasenode dev".

@@ -112,7 +112,7 @@ func (c *conns) parseEndpoints() error {
 	for i, endpoint := range c.endpoints {
 		addr, err := address.Endpoint(endpoint, scheme)
 		if err != nil {
-			problem := fmt.Sprintf("has %.80q", endpoint)
+			problem := fmt.Sprintf("has %.80q", address.Redact(endpoint))
 			return &lease.InvalidError{Field: "endpoints", Problem: problem, Limit: err.Error()}
 		}
 		c.endpoints[i] = addr

@@ -24,12 +24,13 @@ type TLSFiles struct{ Cert, Key, CA string }
 // requires [WithTLS]. The file is reread so that the token can be rotated, and calls fail if it is
 // unreadable, which the client logs. It must have one line that is not blank, and at most 16 KiB;
 // otherwise [Dial] fails, or a running client logs an error and keeps its previous token. An empty
-// path means no token.
+// path means no token. A pipe is read once, by the first [Dial] with this Option.
 func WithTokenFile(path string) Option {
 	if path == "" {
 		return func(c *conns) { c.dialer.token = nil }
 	}
-	return func(c *conns) { c.dialer.token = &tokenSource{path: path} }
+	readFile := new(smallfile.Reader).ReadToken
+	return func(c *conns) { c.dialer.token = &tokenSource{path: path, readFile: readFile} }
 }
 
 // WithToken is like [WithTokenFile], but uses a fixed token.
@@ -39,8 +40,9 @@ func WithToken(token string) Option {
 
 // tokenSource has the current token. It is a [credentials.PerRPCCredentials].
 type tokenSource struct {
-	path  string
-	fixed string // used if path is empty
+	path     string
+	readFile func(path string) (string, error)
+	fixed    string // used if path is empty
 	// onReloadError is called when the file becomes unreadable, or invalid after it was valid.
 	onReloadError func(error)
 
@@ -52,7 +54,7 @@ func (s *tokenSource) read() (string, error) {
 	if s.path == "" {
 		return smallfile.ParseToken([]byte(s.fixed))
 	}
-	token, err := smallfile.ReadToken(s.path)
+	token, err := s.readFile(s.path)
 	if err == nil && token == "" {
 		err = fmt.Errorf("read %s: the file is empty: %w a token", s.path, smallfile.ErrRejected)
 	}
@@ -74,11 +76,8 @@ func (s *tokenSource) read() (string, error) {
 	return *previous, nil
 }
 
-// check rejects a token that no call could send. A missing file may yet appear, and a pipe can be read only once.
+// check rejects a token that no call could send. A missing file may yet appear.
 func (s *tokenSource) check() error {
-	if smallfile.IsStream(s.path) {
-		return nil
-	}
 	if _, err := s.read(); errors.Is(err, smallfile.ErrRejected) {
 		return fmt.Errorf("load client token: %w", err)
 	}
@@ -99,9 +98,13 @@ func (*tokenSource) RequireTransportSecurity() bool { return true }
 
 // WithTLS enables TLS, which is mutual if files includes a client certificate. Each node's
 // certificate must be valid for the host of its endpoint. [Dial] fails if the files cannot be read.
+// A pipe is read once, by the first Dial with this Option.
 //
 // If all file names are empty, TLS is disabled and connections use plaintext.
-func WithTLS(files TLSFiles) Option { return func(c *conns) { c.dialer.tls = tlsfiles.Files(files) } }
+func WithTLS(files TLSFiles) Option {
+	reader := new(smallfile.Reader)
+	return func(c *conns) { c.dialer.tls, c.dialer.tlsReader = tlsfiles.Files(files), reader }
+}
 
 // loadCredentials sets up the transport credentials.
 func (c *conns) loadCredentials() error {
@@ -133,7 +136,8 @@ func (c *conns) loadCredentials() error {
 		}
 	}
 	logFailure := func(err error) { c.availability.Log.Error(tlsfiles.Summary(err), "error", err) }
-	source, err := tlsfiles.Open(c.dialer.tls, logFailure, tlsfiles.Allows(x509.ExtKeyUsageClientAuth))
+	forClients := tlsfiles.Allows(x509.ExtKeyUsageClientAuth)
+	source, err := tlsfiles.OpenWith(c.dialer.tlsReader, c.dialer.tls, logFailure, forClients)
 	if err != nil {
 		return fmt.Errorf("load client certificates: %w", err)
 	}

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/keepalive"
 
+	"github.com/leasenode/leasenode/internal/base/smallfile"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/internal/rpc/callstream"
 )
@@ -29,6 +30,8 @@ type dialer struct {
 	tls         tlsfiles.Files
 	credentials credentials.TransportCredentials
 	token       *tokenSource // nil without one
+
+	tlsReader *smallfile.Reader // reads the files of tls
 }
 
 // never is a delay that does not pass, and that does not overflow a time.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/base/smallfile"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 )
 
@@ -61,6 +62,7 @@ func TestInvalidTokenFileKeepsThePreviousToken(t *testing.T) {
 	var reports []error
 	source := &tokenSource{
 		path:          filepath.Join(t.TempDir(), "token"),
+		readFile:      smallfile.ReadToken,
 		onReloadError: func(err error) { reports = append(reports, err) },
 	}
 	for _, step := range [][2]string{{"a", "a"}, {"b\x00", "a"}, {"b\nb", "a"}, {"", "a"}, {"c", "c"}} {
@@ -77,6 +79,7 @@ func TestMissingTokenFileIsReportedOnceAndMayAppear(t *testing.T) {
 	var reports []error
 	source := &tokenSource{
 		path:          filepath.Join(t.TempDir(), "token"),
+		readFile:      smallfile.ReadToken,
 		onReloadError: func(err error) { reports = append(reports, err) },
 	}
 	require.NoError(t, source.check())
@@ -107,7 +110,7 @@ func TestFilesAsUsersSaveThem(t *testing.T) {
 		for _, file := range c.Files {
 			t.Run(c.Name+"/"+file, func(t *testing.T) {
 				path := table.write(t, file, c)
-				files, token := clean, &tokenSource{fixed: "secret"}
+				files, token := clean, &tokenSource{fixed: "secret", readFile: smallfile.ReadToken}
 				*map[string]*string{"ca": &files.CA, "cert": &files.Cert, "key": &files.Key, "token": &token.path}[file] = path
 				got, err := tlsfiles.Open(files, nil)
 				err = cmp.Or(err, token.check())

@@ -81,3 +81,15 @@ func Endpoint(endpoint, scheme string) (string, error) {
 		return "", errors.New(limit)
 	}
 }
+
+// Redact returns endpoint for a message, without the user and password of a URL. It need not be a valid one.
+func Redact(endpoint string) string {
+	at := strings.LastIndex(endpoint, "@")
+	if at < 0 {
+		return endpoint
+	}
+	if scheme, _, isURL := strings.Cut(endpoint[:at], "://"); isURL && isName(scheme) {
+		return scheme + "://xxxxx" + endpoint[at:]
+	}
+	return "xxxxx" + endpoint[at:]
+}

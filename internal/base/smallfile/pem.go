@@ -29,13 +29,13 @@ type block struct {
 // ReadCertificates returns the certificates of a PEM file, in order. There is at least one. It ignores keys and text
 // between blocks, but rejects the whole file if a block is unreadable. Each error is an [*fs.PathError].
 func ReadCertificates(path string) ([]*x509.Certificate, error) {
-	return readPEM(path, parseCertificates)
+	return readPEM(new(Reader), path, parseCertificates)
 }
 
 // ReadBundle is like [ReadCertificates] for trusted CAs. It leaves out a CA with a negative serial number if there are
 // others: bundles of public CAs have one, and it is intact, but Go cannot verify anything with it.
-func ReadBundle(path string) ([]*x509.Certificate, error) {
-	return readPEM(path, func(blocks []block) ([]*x509.Certificate, error) {
+func (r *Reader) ReadBundle(path string) ([]*x509.Certificate, error) {
+	return readPEM(r, path, func(blocks []block) ([]*x509.Certificate, error) {
 		if usable := slices.DeleteFunc(slices.Clone(blocks), block.hasNegativeSerial); len(usable) > 0 {
 			blocks = usable
 		}
@@ -44,15 +44,20 @@ func ReadBundle(path string) ([]*x509.Certificate, error) {
 }
 
 // ReadKey is like [ReadCertificates], but returns the first private key, which must not be encrypted.
-func ReadKey(path string) (crypto.Signer, error) { return readPEM(path, parseKey) }
+func ReadKey(path string) (crypto.Signer, error) { return readPEM(new(Reader), path, parseKey) }
 
 // ReadKeyPair reads a certificate chain, and the key of its first certificate. The paths may be the same.
 func ReadKeyPair(chainPath, keyPath string) ([]*x509.Certificate, crypto.Signer, error) {
-	chain, err := ReadCertificates(chainPath)
+	return new(Reader).ReadKeyPair(chainPath, keyPath)
+}
+
+// ReadKeyPair is like the function [ReadKeyPair].
+func (r *Reader) ReadKeyPair(chainPath, keyPath string) ([]*x509.Certificate, crypto.Signer, error) {
+	chain, err := readPEM(r, chainPath, parseCertificates)
 	if err != nil {
 		return nil, nil, err
 	}
-	key, err := ReadKey(keyPath)
+	key, err := readPEM(r, keyPath, parseKey)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -63,9 +68,9 @@ func ReadKeyPair(chainPath, keyPath string) ([]*x509.Certificate, crypto.Signer,
 	return chain, key, nil
 }
 
-// ReadPool returns the result of [ReadBundle] as a pool.
+// ReadPool returns the result of [Reader.ReadBundle] as a pool.
 func ReadPool(path string) (*x509.CertPool, error) {
-	certificates, err := ReadBundle(path)
+	certificates, err := new(Reader).ReadBundle(path)
 	if err != nil {
 		return nil, err
 	}
@@ -81,8 +86,8 @@ func Pool(certificates []*x509.Certificate) *x509.CertPool {
 	return pool
 }
 
-func readPEM[T any](path string, parse func([]block) (T, error)) (result T, err error) {
-	text, err := ReadText(path)
+func readPEM[T any](r *Reader, path string, parse func([]block) (T, error)) (result T, err error) {
+	text, err := r.ReadText(path)
 	if err != nil {
 		return result, err
 	}

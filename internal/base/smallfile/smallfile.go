@@ -52,10 +52,10 @@ func IsStream(path string) bool {
 }
 
 // ReadText is like [Read] for a UTF-8 file. It removes byte order marks, of which joined files can have several.
-func ReadText(path string) ([]byte, error) { return readText(path, MaxBytes) }
+func (r *Reader) ReadText(path string) ([]byte, error) { return r.readText(path, MaxBytes) }
 
-func readText(path string, limit int) ([]byte, error) {
-	content, err := ReadUpTo(path, limit)
+func (r *Reader) readText(path string, limit int) ([]byte, error) {
+	content, err := r.ReadUpTo(path, limit)
 	if err != nil {
 		return nil, err
 	}
@@ -75,8 +75,11 @@ func tooLarge(what string, limit int) error {
 }
 
 // ReadToken returns the result of [ParseToken] for a UTF-8 file. Each error is an [*fs.PathError].
-func ReadToken(path string) (string, error) {
-	content, err := readText(path, MaxTokenBytes)
+func ReadToken(path string) (string, error) { return new(Reader).ReadToken(path) }
+
+// ReadToken is like the function [ReadToken].
+func (r *Reader) ReadToken(path string) (string, error) {
+	content, err := r.readText(path, MaxTokenBytes)
 	if err != nil {
 		return "", err
 	}

@@ -22,12 +22,12 @@ type material struct {
 }
 
 // read loads and validates the files.
-func read(files Files) (material, error) {
+func read(reader *smallfile.Reader, files Files) (material, error) {
 	var certificate tls.Certificate
 	var chain []*x509.Certificate
 	if files.Cert != "" { // a client with a token has none
 		var err error
-		chain, certificate.PrivateKey, err = smallfile.ReadKeyPair(files.Cert, files.Key)
+		chain, certificate.PrivateKey, err = reader.ReadKeyPair(files.Cert, files.Key)
 		if err != nil {
 			return material{}, err
 		}
@@ -37,7 +37,7 @@ func read(files Files) (material, error) {
 		}
 	}
 
-	bundle, err := smallfile.ReadBundle(files.CA)
+	bundle, err := reader.ReadBundle(files.CA)
 	if err != nil {
 		return material{}, err
 	}

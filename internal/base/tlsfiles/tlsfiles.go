@@ -15,6 +15,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/base/smallfile"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -69,6 +70,7 @@ const checkInterval = time.Second
 // sizes and modification times.
 type Source struct {
 	files  Files
+	reader *smallfile.Reader
 	checks []Check
 	// onReloadError is called when a reload fails.
 	onReloadError func(error)
@@ -91,7 +93,12 @@ type stamp struct {
 // Open loads the files. If onReloadError is not nil, it is called when a later reload fails, or adopts a doubtful
 // certificate; see [Summary]. A reload also checks the certificate's dates and applies checks; see [Check].
 func Open(files Files, onReloadError func(error), checks ...Check) (*Source, error) {
-	s := &Source{files: files, onReloadError: onReloadError, conns: map[connID]*revocableConn{}}
+	return OpenWith(new(smallfile.Reader), files, onReloadError, checks...)
+}
+
+// OpenWith is like [Open]. Sources with the same reader can share a pipe.
+func OpenWith(reader *smallfile.Reader, files Files, onReloadError func(error), checks ...Check) (*Source, error) {
+	s := &Source{files: files, reader: reader, onReloadError: onReloadError, conns: map[connID]*revocableConn{}}
 	s.checks = append([]Check{validNow}, checks...)
 	s.passed = make([]bool, len(s.checks))
 	if s.onReloadError == nil {
@@ -99,7 +106,7 @@ func Open(files Files, onReloadError func(error), checks ...Check) (*Source, err
 	}
 	s.seen = s.stamps()
 	s.checkedAt = time.Now()
-	m, err := read(files)
+	m, err := read(reader, files)
 	if err != nil {
 		return s, err
 	}
@@ -150,7 +157,7 @@ func (s *Source) Reload() {
 // clear, so that retries do not repeat the report. Callers clear that flag when a new failure is worth
 // reporting.
 func (s *Source) readLocked() {
-	reloaded, err := read(s.files)
+	reloaded, err := read(s.reader, s.files)
 	if err == nil {
 		err = s.adoptLocked(reloaded)
 	}

@@ -22,11 +22,11 @@ const (
 
 // fetch returns the public keys of an issuer as a JSON Web Key Set (JWKS), from a file or by OpenID
 // Connect discovery. It reads all files each time, since they are rotated.
-func fetch(ctx context.Context, from access.KeySource) ([]byte, error) {
+func fetch(ctx context.Context, files *smallfile.Reader, from access.KeySource) ([]byte, error) {
 	if from.JWKSFile != "" {
-		return smallfile.ReadText(from.JWKSFile)
+		return files.ReadText(from.JWKSFile)
 	}
-	transport, err := newTransport(from)
+	transport, err := newTransport(files, from)
 	if err != nil {
 		return nil, err
 	}
@@ -67,17 +67,17 @@ type issuerTransport struct {
 	token string
 }
 
-func newTransport(from access.KeySource) (*issuerTransport, error) {
+func newTransport(files *smallfile.Reader, from access.KeySource) (*issuerTransport, error) {
 	t := &issuerTransport{base: &http.Transport{Proxy: http.ProxyFromEnvironment, TLSHandshakeTimeout: fetchTimeout}}
 	if from.CAFile != "" {
-		pool, err := smallfile.ReadPool(from.CAFile)
+		bundle, err := files.ReadBundle(from.CAFile)
 		if err != nil {
 			return nil, fmt.Errorf("ca_file: %w", err)
 		}
-		t.base.TLSClientConfig = &tls.Config{RootCAs: pool}
+		t.base.TLSClientConfig = &tls.Config{RootCAs: smallfile.Pool(bundle)}
 	}
 	if from.TokenFile != "" {
-		token, err := smallfile.ReadToken(from.TokenFile)
+		token, err := files.ReadToken(from.TokenFile)
 		if err != nil {
 			return nil, fmt.Errorf("token_file: %w", err)
 		}

@@ -18,6 +18,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/leasenode/leasenode/internal/base/smallfile"
 	"github.com/leasenode/leasenode/internal/server/access"
 )
 
@@ -29,6 +30,7 @@ type Issuers struct {
 	failures  *prometheus.CounterVec
 	refreshed *prometheus.GaugeVec
 	sources   map[access.KeySource]*source
+	files     smallfile.Reader
 	loops     sync.WaitGroup
 }
 
@@ -81,6 +83,7 @@ func (i *Issuers) Apply(policy *access.Policy) *access.Policy {
 func (i *Issuers) start(origin access.KeySource) *source {
 	s := &source{
 		KeySource:     origin,
+		files:         &i.files,
 		dir:           i.dir,
 		log:           i.log.With("issuer", origin.URL),
 		refreshWanted: make(chan struct{}, 1),

@@ -56,12 +56,12 @@ func parseKeys(text []byte) (*keySet, error) {
 }
 
 // CheckKeyFiles returns an error if a jwks_file of the policy is missing or invalid.
-func CheckKeyFiles(policy *access.Policy) error {
+func (i *Issuers) CheckKeyFiles(policy *access.Policy) error {
 	for _, issuer := range policy.Issuers() {
 		if issuer.JWKSFile == "" {
 			continue
 		}
-		text, err := smallfile.ReadText(issuer.JWKSFile)
+		text, err := i.files.ReadText(issuer.JWKSFile)
 		if err != nil {
 			return fmt.Errorf("jwks_file of %s: %w", issuer.URL, err)
 		}
@@ -78,6 +78,7 @@ func CheckKeyFiles(policy *access.Policy) error {
 // URL, and a copy is saved in dir, so that a node can restart while the issuer is down.
 type source struct {
 	access.KeySource
+	files         *smallfile.Reader
 	dir           string
 	log           hclog.Logger
 	failures      prometheus.Counter
@@ -100,7 +101,7 @@ func (s *source) savedPath() string {
 // load reads the keys that are on disk. If there are none, the first refresh fetches them or says why not.
 func (s *source) load() {
 	s.keys.Store(&keySet{})
-	if text, err := smallfile.ReadText(cmp.Or(s.JWKSFile, s.savedPath())); err == nil {
+	if text, err := s.files.ReadText(cmp.Or(s.JWKSFile, s.savedPath())); err == nil {
 		if set, err := parseKeys(text); err == nil {
 			s.keys.Store(set)
 			s.saved = text
@@ -154,7 +155,7 @@ func sleep(ctx context.Context, d time.Duration, interrupt <-chan struct{}) {
 // read, the previous keys stay in use.
 func (s *source) refresh(ctx context.Context) error {
 	number := s.lastStarted.Add(1)
-	text, err := fetch(ctx, s.KeySource)
+	text, err := fetch(ctx, s.files, s.KeySource)
 	if err != nil {
 		return err
 	}
