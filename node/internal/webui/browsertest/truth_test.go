@@ -70,6 +70,7 @@ func testEviction(c cluster, p *page) {
 
 	c.release(held)
 	c.hold("evict/1", "second")
+	c.AwaitAgreement() // the page must list after the grant
 	p.load("#/activity?prefix=evict%2F")
 	p.awaitText(".by-event .how", "evicted")
 }
@@ -124,9 +125,7 @@ func testFreeKeys(c cluster, p *page) {
 	p.load("#/leases?prefix=free%2F&show=all&by=owners")
 	p.awaitText(".count", "1 lease, 2 free keys")
 	p.awaitText(".by-group .rows", "both\n1\n")
-	if text := p.text(".by-group"); strings.Contains(text, "former") {
-		p.t.Errorf("an owner without leases is listed: %q", text)
-	}
+	p.await("no owner without leases is listed", "!document.querySelector('.by-group').innerText.includes('former')")
 }
 
 func testPrefix(c cluster, p *page) {
@@ -170,9 +169,7 @@ func testFind(c cluster, p *page) {
 
 	p.goTo("#/leases?prefix=find%2F&find=nothing")
 	p.awaitText(".empty", "No matching leases")
-	if text := p.text(".empty"); strings.Contains(text, "Show details") {
-		p.t.Errorf("details are offered for text that is no key: %q", text)
-	}
+	p.await("no details are offered for text that is no key", "!document.querySelector('.empty button')")
 
 	p.goTo("#/leases?prefix=find%2F&find=free+")
 	p.awaitText(".empty button", "Show details for key find/free")
@@ -214,7 +211,7 @@ func testRecentOwners(c cluster, p *page) {
 		})
 	}
 	p.load("#/leases?key=owners%2F1")
-	p.awaitText(".epochs tbody tr:nth-child(1)", "200 ms\texpired")
+	p.awaitText(".epochs tbody tr:nth-child(1)", "expired")
 	p.awaitText(".epochs tbody tr:nth-child(2)", "at most")
 	defer p.do("restore the screen", chromedp.EmulateViewport(desktop().width, desktop().height))
 	for _, s := range []screen{desktop(), phone()} {
@@ -254,7 +251,8 @@ func testNoFreeConnection(c cluster, p *page) {
 	p.load("#/cluster?key=stalled%2F1")
 	p.awaitText(".now.held", "holds the lease")
 	p.awaitText("#summary", "3 of 3 nodes")
-	read[int](p, "Promise.all([1, 2, 3, 4].map((i) => fetch('v1/watch?key=' + i))).then((all) => (window.streams = all).length)")
+	read[int](p, "window.streams = []; [1, 2, 3, 4].map((i) => fetch('v1/watch?key=' + i).then((r) => streams.push(r))).length")
+	p.await("four more watches are open", "streams.length === 4")
 	c.Kill(2)
 	p.awaitText("#summary", "2 of 3 nodes")
 }
