@@ -88,8 +88,14 @@ export async function post(path, body) {
   });
 }
 
+function reportStuck() {
+  // HTTP/2 and 3 share one connection. A cached page names no protocol, so look at all requests.
+  const isShared = performance.getEntries().some((entry) => /^h[23]/.test(entry.nextHopProtocol));
+  if (!isShared) calls.dispatchEvent(new Event('stuck'));
+}
+
 async function send(url, options) {
-  const timer = setInterval(() => calls.dispatchEvent(new Event('stuck')), STUCK_MS);
+  const timer = setInterval(reportStuck, STUCK_MS);
   const response = await fetch(url, {
     ...options,
     cache: 'no-store',

@@ -1,4 +1,8 @@
 import { get } from './api.js';
+import { DENIED_MS } from './polled.js';
+
+/** The pause between requests, which count against the rate quota of the user's identity. */
+const PACE_MS = 100;
 
 /** The backoff after a failed request. */
 const RETRY_MS = 2000;
@@ -33,18 +37,23 @@ export class TtlFinder {
     this.#isRunning = true;
     await null; // let the caller add the rest of its rows
     for (let row = this.#takeNext(); row !== undefined; row = this.#takeNext()) {
+      let pause = PACE_MS;
       try {
         await findTtl(row);
         this.#onFound();
       } catch (error) {
-        row.isTtlLost = error.isFinal;
-        await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
+        // A denial may end with a new token or permission.
+        const isDenied = error.status === 401 || error.status === 403;
+        row.isTtlLost = error.isFinal && !isDenied;
+        pause = isDenied ? DENIED_MS : RETRY_MS;
       }
+      await new Promise((resolve) => setTimeout(resolve, pause));
     }
     this.#isRunning = false;
   }
 
   #takeNext() {
+    if (document.hidden) return undefined; // drawing the rows again resumes the work
     let next;
     for (const row of this.#wanted) {
       if (row.ttl > 0 || row.isTtlLost || row.endedAt !== undefined) {
