@@ -11,8 +11,8 @@
 // TestRecipes runs the applications in testdata/recipes with --sqlite, by the commands of
 // docs/guides/frameworks.md. If you change a file that the guide shows, change the guide too.
 //
-// TestLeader runs Gitea, Django and Node-RED with --key main, by the commands of docs/guides/proxy.md
-// and docs/guides/compatibility.md. The scripts in testdata/leaders install them and set up their timers.
+// TestLeader runs Gitea, Django and Node-RED with --key main, by the commands of docs/guides/leader.md.
+// The scripts in testdata/leaders install them and set up their timers.
 //
 // TestPrioritiesGuide runs the commands of docs/guides/priorities.md. It is part of the ordinary slow tests.
 package compat

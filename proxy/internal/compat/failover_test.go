@@ -47,7 +47,7 @@ type failover struct {
 
 // block returns the code block of the server's section that has a text.
 func (s server) block(t *testing.T, text string) string {
-	section := find(t, `(?s)\n## `+regexp.QuoteMeta(s.section)+`\n(.*?)\n## `, readFile(t, s.page))
+	section := find(t, `(?s)\n## `+regexp.QuoteMeta(s.section)+`\n(.*?)\n## `, readFile(t, "../../../docs/guides/leader.md"))
 	return find(t, "```\\w+\n([^`]*"+regexp.QuoteMeta(text)+"[^`]*)```\n", section)
 }
 

@@ -24,8 +24,8 @@ import (
 //   - set_timer, which precedes each run of the command, and has it append "tick PID" to $JOURNAL every second.
 type server struct {
 	name string
-	// page and section say where its commands are.
-	page, section string
+	// section is the heading in leader.md under which its commands are.
+	section string
 	// store is the guide's --sqlite, and database the file that it imports. Both are optional.
 	store, database string
 	// settings is a text that identifies the guide's block of settings, if it has one.
@@ -47,7 +47,7 @@ type post struct {
 }
 
 var gitea = server{
-	name: "gitea", page: "../../../docs/guides/proxy.md", section: "Send all traffic to one leader",
+	name: "gitea", section: "Run Gitea",
 	store: "s3://bucket/gitea", database: "data/gitea.db", settings: "[database]",
 	write: post{"/api/v1/repos/ada/notes/issues", "application/json", `{"title": "%s"}`, http.StatusCreated},
 	list:  "/api/v1/repos/ada/notes/issues?limit=50&sort=oldest&page=%d",
@@ -57,13 +57,13 @@ var gitea = server{
 var servers = []server{
 	gitea,
 	{
-		name: "django", page: guidePath, section: "Django as one leader",
+		name: "django", section: "Django as one leader",
 		store: "/mnt/mysite", database: "db.sqlite3", settings: "DATABASES",
 		write: post{"/admin/auth/group/add/", "application/x-www-form-urlencoded", "name=%s", http.StatusFound},
 		list:  "/admin/auth/group/?p=%d",
 	},
 	{
-		name: "node-red", page: guidePath, section: "Node-RED as one leader",
+		name: "node-red", section: "Node-RED as one leader",
 		write: post{"/flow", "application/json", `{"label": "%s", "nodes": []}`, http.StatusOK},
 		list:  "/flows?page=%d",
 	},

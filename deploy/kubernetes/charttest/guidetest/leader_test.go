@@ -22,7 +22,7 @@ const (
 		kill -KILL $(pgrep --oldest --ns $ntfy --nslist pid); kubectl delete pod/$pod --force --grace-period=0`
 )
 
-// testLeader deploys ntfy with the manifest in deploy-service.md, and disrupts its pods while four clients publish
+// testLeader deploys ntfy with the manifest in leader.md, and disrupts its pods while four clients publish
 // messages. Only one pod may run ntfy at a time, no acknowledged message may be lost, and a rolling update may fail no
 // request.
 func testLeader(cluster terminal) {
@@ -69,7 +69,7 @@ func deployNtfy(cluster terminal) terminal {
 	cluster.sh(install + "--values my-values.yaml --set replicas=1")
 
 	t := cluster.in("ntfy")
-	t.guide = parseGuide(t.read("docs/guides/deploy-service.md"))
+	t.guide = parseGuide(t.read("docs/guides/leader.md"))
 	manifest := t.block("Run one leader on Kubernetes", "kind: Deployment")
 	cluster.write("ntfy.yaml", strings.ReplaceAll(manifest, "leasenode.default.svc:7201", cluster.endpoint()))
 	cluster.sh(cluster.startS3() + rename(cluster.block("Deploy a service", "tenants-store")))
