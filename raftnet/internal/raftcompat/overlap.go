@@ -25,7 +25,7 @@ type LogStore interface {
 // thus consider an entry committed that is on only one follower's disk.
 //
 // The following rules keep such an entry from taking effect before the leader's copy is durable. For the
-// argument, see docs/internals/decisions/13-overlapped-write.md.
+// argument, see docs/internals/raft-workarounds.md.
 //
 //  1. Only a leader writes in the background, and only commands: not raft's own entries, such as configurations.
 //  2. Every other write, including that of a new term, waits for the pending one.

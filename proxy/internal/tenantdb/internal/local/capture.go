@@ -41,7 +41,7 @@ const (
 //
 // Like a SQLite connection, it relies on the WAL index to say which frames are committed. Their checksums do not
 // show that: a process that is killed in a commit can leave valid frames that SQLite ignores. See
-// docs/internals/decisions/16-databases.md.
+// docs/internals/proxy.md.
 func (c *Copy) Capture(ctx context.Context) (f catalog.File, found bool, err error) {
 	if err := c.capture(ctx); err != nil || len(c.pending) == 0 {
 		return f, false, err
