@@ -3,7 +3,7 @@
 //	prometheus.MustRegister(holdermetrics.NewCollector(h))
 //
 // It is a separate package so that other programs do not link Prometheus. No metric has a label
-// per key. README.md lists the metrics.
+// per key. docs/reference/metrics.md lists the metrics.
 package holdermetrics
 
 import (

@@ -37,10 +37,10 @@ func scrape(t *testing.T, c prometheus.Collector, samples ...string) string {
 		}
 	}
 
-	readme, err := os.ReadFile("README.md")
+	reference, err := os.ReadFile("../../docs/reference/metrics.md")
 	require.NoError(t, err)
 	for _, name := range regexp.MustCompile(`# TYPE (\w+)`).FindAllStringSubmatch(text, -1) {
-		if !strings.Contains(string(readme), "`"+name[1]+"`") {
+		if !strings.Contains(string(reference), "`"+name[1]+"`") {
 			t.Errorf("%s is not documented", name[1])
 		}
 	}

@@ -46,14 +46,14 @@ func TestMetricsMatchDocumentation(t *testing.T) {
 	if err != nil || len(documents) == 0 {
 		t.Fatalf("no documents found: %v", err)
 	}
-	holderMetrics := metricsIn(t, "../holder/holdermetrics/README.md") // its package tests that list
+	ofHolder := regexp.MustCompile(`^leasenode_(holder|replica)_`) // package holdermetrics tests that list
 	for _, path := range documents {
 		for _, name := range slices.Sorted(maps.Keys(metricsIn(t, path))) {
 			// A histogram's series have suffixes.
 			base := regexp.MustCompile(`_(bucket|count|sum)$`).ReplaceAllString(name, "")
 			isOther := name == "leasenode_guard"                             // a table of sqlguard
 			isOther = isOther || strings.HasPrefix(name, "leasenode_proxy_") // see TestProxyMetricsMatchDocumentation
-			isOther = isOther || holderMetrics[name]
+			isOther = isOther || (documented[name] && ofHolder.MatchString(name))
 			if !registered[name] && !registered[base] && !isOther {
 				t.Errorf("%s in docs/%s is not a registered metric", name, path)
 			}

@@ -30,7 +30,7 @@ func metricsIn(text string) map[string]bool {
 
 // No alert or panel may use a renamed metric. An integration test compares the reference with running nodes.
 func TestAlertsAndDashboardUseDocumentedMetrics(t *testing.T) {
-	documented := metricsIn(read(t, "docs/reference/metrics.md") + read(t, "holder/holdermetrics/README.md"))
+	documented := metricsIn(read(t, "docs/reference/metrics.md"))
 	for _, path := range []string{
 		"deploy/prometheus/rules.yml", "deploy/prometheus/rules_test.yml",
 		"deploy/grafana/leasenode.json", "deploy/grafana/leasenode-service.json",
