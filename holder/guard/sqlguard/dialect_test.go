@@ -28,12 +28,12 @@ func TestInvalidTokenDoesNotReachTheDatabase(t *testing.T) {
 
 // Users of other languages copy the statement from the guide.
 func TestStatementIsInTheGuide(t *testing.T) {
-	guide, err := os.ReadFile("../../../docs/guides/state.md")
+	guide, err := os.ReadFile("../../../docs/guides/fencing.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	if want := "```sql\n" + sqlguard.PostgreSQL.Statement() + ";\n```"; !strings.Contains(string(guide), want) {
-		t.Errorf("state.md lacks:\n%s", want)
+		t.Errorf("fencing.md lacks:\n%s", want)
 	}
 }
 
