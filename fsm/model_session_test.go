@@ -142,7 +142,7 @@ func (w *model) aim(t *rapid.T, m *protocol.Mutation) {
 }
 
 // checkSessions checks that the real FSM m answers all queries about sessions as the model w does.
-func checkSessions(t *rapid.T, m *machine, w *model) {
+func checkSessions(t rapid.TB, m *machine, w *model) {
 	var listed []lease.Session
 	req := lease.SessionsRequest{PageSize: 2}
 	for {

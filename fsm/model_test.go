@@ -372,6 +372,48 @@ func TestApplyMatchesModel(t *testing.T) {
 	})
 }
 
+// A random log seldom has an entry that changes one record several times. This test tries every sequence of three
+// mutations of a key and its session as one entry, on a key that is absent, held, or attached to that session.
+func TestEverySequenceInOneEntryMatchesModel(t *testing.T) {
+	m := openMachine(t, modelSettings)
+	w := &model{keys: map[string]*modelKey{}}
+	apply := func(after time.Duration, mutations ...protocol.Mutation) {
+		m.since += after
+		w.now = instant(m.since)
+		compareWithModel(t, w, mutations, m.do(mutations...))
+	}
+	// choices returns the mutations of the next grant and the next session. The first two hold and attach the key.
+	choices := func() []protocol.Mutation {
+		epoch := w.base + 1
+		id := max(w.lastSession, lease.SessionID(w.base)) + 1
+		return []protocol.Mutation{
+			acquire("k", "x", "r1", time.Second),
+			inSession(id, renew("k", "x", epoch, time.Second)),
+			renewSession(id, "x", 1),
+			{Op: protocol.OpDetach, Key: "k", Owner: "x", Session: id},
+			renew("k", "x", epoch, 2*time.Second),
+			release("k", "x", epoch),
+			forget("k", "x", epoch),
+			evict("k", epoch, lease.EvictAtEnd, ""),
+			evict("k", epoch, lease.EvictNow, ""),
+			retire("k", lease.RetireFree, ""),
+			acquire("k", "y", "r2", time.Second),
+		}
+	}
+	n := len(choices())
+	for prepared := range 3 {
+		for i := range n * n * n {
+			c := choices()
+			apply(0, append([]protocol.Mutation{openSession("x", 5*time.Second)}, c[:prepared]...)...)
+			apply(500*time.Millisecond, c[i/n/n], c[i/n%n], c[i%n])
+			checkSessions(t, m, w)
+			checkHistories(t, m, w)
+			apply(time.Minute, retire("k", lease.RetireWithFloor, ""))
+			w.sessions = nil // it has expired
+		}
+	}
+}
+
 // Each mutation of a random log gets its own entry, and a dry run just before that.
 func TestDryRunPredictsOutcome(t *testing.T) {
 	supported := []lease.Op{lease.OpRenew, lease.OpRelease, lease.OpEvict, lease.OpRetire}
@@ -402,7 +444,7 @@ func TestDryRunPredictsOutcome(t *testing.T) {
 	})
 }
 
-func compareWithModel(t *rapid.T, w *model, mutations []protocol.Mutation, outcomes []protocol.Outcome) {
+func compareWithModel(t rapid.TB, w *model, mutations []protocol.Mutation, outcomes []protocol.Outcome) {
 	for i, mutation := range mutations {
 		if mutation.Op == protocol.OpOpenSession || mutation.Op == protocol.OpRenewSession {
 			require.Equal(t, w.decideSession(mutation), outcomes[i].Session, "%+v", mutation)
@@ -430,7 +472,7 @@ func compareWithModel(t *rapid.T, w *model, mutations []protocol.Mutation, outco
 }
 
 // checkHistories checks the final record and the history of each key.
-func checkHistories(t *rapid.T, m *machine, w *model) {
+func checkHistories(t rapid.TB, m *machine, w *model) {
 	for key, k := range w.keys {
 		view, err := m.Get(key)
 		if err != nil || !reflect.DeepEqual(view, query.View{Record: k.Record, Now: w.now, Index: view.Index}) {

@@ -16,6 +16,17 @@ func sessionStates() []Mutant {
 	const reports = "if from.expiredAt(s.batch.meta.now)"
 	return []Mutant{
 		{
+			Name: "session-renewal-misses-changed-record",
+			Rule: "a session's renewal also extends a lease that the same entry has changed",
+			Edits: []Edit{{
+				File: "fsm/batch.go",
+				Old:  "if s == nil || s.record.Session == 0 {",
+				New:  "if ok || s == nil || s.record.Session == 0 {",
+			}},
+			Package: "./fsm",
+			Test:    "TestEverySequenceInOneEntryMatchesModel",
+		},
+		{
 			Name: "session-resumes",
 			Rule: "an expired session never resumes",
 			Edits: []Edit{
