@@ -417,6 +417,81 @@ func TestKeyIsHeldUntilASlowStopHasPanicked(t *testing.T) {
 	})
 }
 
+// One user of a key ignores its context for longer than every time limit, while the key has a reason to stop. Until
+// that user returns, no later hook may run, and no peer may get the key.
+func TestKeyIsHeldWhileItsUserOutlastsEveryTimeLimit(t *testing.T) {
+	reasons := map[string]func(*replica){
+		"idle":     func(*replica) {},
+		"drain":    func(a *replica) { _ = a.Drain(a.t.Context()) },
+		"shutdown": func(a *replica) { _ = a.Shutdown(a.t.Context()) },
+	}
+	for reason, stop := range reasons {
+		for user, hooks := range map[string]string{"start": "+k1", "work": "+k1", "caller": "+k1", "stop": "+k1 -k1"} {
+			t.Run(reason+"/"+user, func(t *testing.T) {
+				withService(t, func(s service) {
+					stuck, unstick := context.WithCancel(s.Context())
+					defer unstick()
+					hook := func(name string) ondemand.Hook[int] {
+						if name != user {
+							return nil
+						}
+						return func(context.Context, *holder.Lease, *int) error {
+							<-stuck.Done()
+							return nil
+						}
+					}
+					a := s.start(config{
+						Address: "a", IdleTimeout: time.Second, Start: hook("start"), Work: hook("work"), Stop: hook("stop"),
+					})
+					switch user {
+					case "start":
+						a.wantCode("k", lease.CodeUnavailable)
+					case "caller":
+						context.AfterFunc(stuck, a.wantRoute("k", "epoch 1").Done)
+					default:
+						a.wantRoute("k", "epoch 1").Done()
+					}
+					synctest.Wait() // until Work runs
+					go stop(a)
+					time.Sleep(10 * time.Minute)
+					a.wantHooks(hooks)
+					b := s.start(config{Address: "b"})
+					b.Invalidate(b.wantRoute("k", "a"))
+
+					unstick()
+					time.Sleep(2 * ttl) // beyond the idle timeout
+					b.wantRoute("k", "epoch 2")
+				})
+			})
+		}
+	}
+}
+
+// The lease resumes after a fence, which the first run of Work ignores for longer than every time limit.
+func TestWorkNeverOverlapsItsPreviousRun(t *testing.T) {
+	withService(t, func(s service) {
+		stuck, unstick := context.WithCancel(s.Context())
+		defer unstick()
+		runs := make(chan context.Context, 10)
+		a := s.start(config{Keys: []string{"k"}, Work: func(ctx context.Context, _ *holder.Lease, _ *int) error {
+			runs <- ctx
+			<-stuck.Done()
+			<-ctx.Done()
+			return nil
+		}})
+		first := <-runs
+		a.store.Partition()
+		<-first.Done()
+		a.store.Heal()
+		time.Sleep(10 * time.Minute)
+		require.Empty(s, runs)
+		a.wantHooks("+k1")
+		unstick()
+		synctest.Wait()
+		require.Len(s, runs, 1)
+	})
+}
+
 func TestIdleTimeoutCountsFromTheLastCaller(t *testing.T) {
 	withService(t, func(s service) {
 		a := s.start(config{Address: "a", IdleTimeout: time.Minute})

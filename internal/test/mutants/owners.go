@@ -117,6 +117,20 @@ func replicaMutants() []Mutant {
 			}},
 			Test: "TestFenceCancelsStart",
 		},
+		{
+			Name: "replica-stops-waiting-for-work",
+			Rule: "a key is released only after its Work has returned",
+			Edits: []Edit{{
+				File: "holder/ondemand/activation.go",
+				Old:  "defer working.Wait()",
+				New: "defer func() {\n" +
+					"returned := make(chan struct{})\n" +
+					"go func() { working.Wait(); close(returned) }()\n" +
+					"select {\ncase <-returned:\ncase <-time.After(a.replica.config.HookTimeout):\n}\n" +
+					"}()",
+			}},
+			Test: "TestKeyIsHeldWhileItsUserOutlastsEveryTimeLimit",
+		},
 	})
 }
 
