@@ -230,5 +230,16 @@ func databases() []Mutant {
 			Package: "./" + tenantdb,
 			Test:    "TestAdoptionOfACopyDeposesTheOwnersOnTheOriginal",
 		},
+		{
+			Name: "database-checkpoint-counts-as-stored",
+			Rule: "a commit that a checkpoint includes still needs an upload",
+			Edits: []Edit{{
+				File: tenantdb + "/upload.go",
+				Old:  "checkpointed, err = d.checkpoint()",
+				New:  "checkpointed, err = d.checkpoint()\nd.mu.Lock()\nd.storedState = checkpointed\nd.mu.Unlock()",
+			}},
+			Package: "./" + tenantdb,
+			Test:    "TestCommitAroundACheckpointIsStoredBeforeItsResponse",
+		},
 	}
 }
