@@ -12,7 +12,7 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
-from support import TTL, URL, WAIT_TIMEOUT, Case
+from support import TTL, URL, WAIT_TIMEOUT, Case, rejection
 
 # Advancing the generator rows() once leaves it suspended inside a "with" block that holds the key.
 PRELUDE = f"""
@@ -99,12 +99,39 @@ with holder.lock(key) as lease:
     assert not lease.wait(0.2)
 """
 
+# Two processes agree in all that could make an ID predictable: the state of the library after its
+# import, the seed, the time and the process ID. The parent goes on when its child has exited.
+TWINS = """
+import os, random, time, leasenode
+if os.fork():
+    assert os.wait()[1] == 0
+random.seed(0)
+time.time, time.time_ns, os.getpid = lambda: 1.0, lambda: 10**9, lambda: 1
+"""
+
+# One holder has a fixed owner name, and the other the default one.
+REJECTED_ACQUIRES = """
+for each in holder, leasenode.Holder(client, ttl=600):
+    try:
+        each.acquire(key)
+    except leasenode.LeaseError as error:
+        assert error.reason == "FORBIDDEN", error
+"""
+
 
 class InterpreterTest(Case):
-    def execute(self, script, imports=""):
-        command = [sys.executable, "-c", imports + PRELUDE + script, URL, self.key]
+    def execute(self, script, imports="", url=URL):
+        command = [sys.executable, "-c", imports + PRELUDE + script, url, self.key]
         done = subprocess.run(command, capture_output=True, text=True, timeout=2 * WAIT_TIMEOUT)
         self.assertEqual(done.returncode, 0, done.stderr)
+
+    def test_twin_processes_share_no_request_id_or_default_owner(self):
+        """The cluster would take a repeated request for a retry, and give both processes one grant."""
+        self.proxy.intercept = lambda _: rejection("FORBIDDEN")
+        self.execute(REJECTED_ACQUIRES, imports=TWINS, url=self.proxy_url)
+        acquires = [x.body for x in self.proxy.seen if "request_id" in x.body]
+        self.assertEqual(len({x["request_id"] for x in acquires}), 4)
+        self.assertEqual(len({x["owner"] for x in acquires}), 3)
 
     def test_exit_with_an_open_block(self):
         self.execute("suspended = rows(); next(suspended)")

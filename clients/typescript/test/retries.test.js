@@ -16,6 +16,7 @@
 // in the key's queue for `wait_ms` each. The second poll follows the first after only 10 ms.
 
 import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
 import test from 'node:test';
 import { Holder } from 'leasenode';
 import { Budget } from '../dist/cjs/budget.js';
@@ -627,4 +628,21 @@ test('long reads end early even if the pool was just replaced', async () => {
   hedge();
   assert.ok(limit.leftMs <= 5000);
   await reading;
+});
+
+// The cluster would take a repeated request for a retry, and give both processes one grant.
+test('processes with the same seed, time and process ID share no request ID', () => {
+  const script = `
+    Date.now = performance.now = () => 1;
+    Object.defineProperty(process, 'pid', { value: 1 });
+    const { Client } = require('../dist/cjs/index.js');
+    const fetch = (_, { body }) => {
+      require('node:fs').writeSync(1, JSON.parse(body).request_id);
+      process.exit();
+    };
+    new Client(['http://a'], { fetch }).acquire(${JSON.stringify(request)});`;
+  const options = { cwd: new URL('.', import.meta.url), encoding: 'utf8' };
+  const requestId = () =>
+    execFileSync(process.execPath, ['--random-seed=1', '-e', script], options);
+  assert.notEqual(requestId(), requestId());
 });
