@@ -94,8 +94,7 @@ The requests of the **idle standby** include its reads of leasenode.json.`},
 
 	"busy": {Title: "Standby of a busy database", Text: `
 The caller also rewrites 1 MB of rows every second, so the leader merges uploads and stores new snapshots. Its server
-crashes every 6 to 18 s, and the two replicas change roles. The target is the worst takeover that was measured before
-standbys kept a copy.`},
+crashes every 6 to 18 s, and the two replicas change roles.`},
 
 	"idle": {Title: "Idle tenants", Text: `
 Each tenant writes a row and stays open. Memory is the growth of the proxies' resident set.
