@@ -1,5 +1,5 @@
 // Command example is a minimal workload for the chaos harness. It holds a lease, writes to a fenced
-// file, and reports both with package reporter. See docs/guides/chaos-testing.md.
+// file, and reports both with package reporter. See docs/reference/write-a-client.md.
 //
 //	go build -o /tmp/example ./jepsen-like/example
 //	go run ./jepsen-like --workload-command /tmp/example

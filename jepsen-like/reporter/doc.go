@@ -6,7 +6,7 @@
 //	leasenode-chaos --workload-command /path/to/workload
 //
 // The harness checks only what the workload reports, not its data. Start with [New]. For a
-// complete workload, see jepsen-like/example and docs/guides/chaos-testing.md.
+// complete workload, see jepsen-like/example and docs/reference/write-a-client.md.
 //
 // # Line protocol
 //

@@ -1,4 +1,4 @@
-"""The workload of `make chaos HOLDER=python`; docs/guides/chaos-testing.md describes its output.
+"""The workload of `make chaos HOLDER=python`; docs/reference/write-a-client.md describes its output.
 
 It repeatedly holds a key for two seconds, and meanwhile writes to a fenced resource. It reports
 what it does in lines on stdout, from which the harness checks that no two owners overlap:

@@ -1,4 +1,4 @@
-// A workload for the chaos harness (see docs/guides/chaos-testing.md). Run it with:
+// A workload for the chaos harness (see docs/reference/write-a-client.md). Run it with:
 //
 //     make chaos HOLDER=typescript
 //
