@@ -1,16 +1,17 @@
 package proc
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
 	"runtime"
 	"slices"
-	"strings"
 	"syscall"
 	"time"
 
+	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 )
 
@@ -29,20 +30,15 @@ func (m Machine) String() string {
 // ThisMachine describes the host, on a best-effort basis.
 func ThisMachine() Machine {
 	m := Machine{CPU: "unknown", Cores: runtime.NumCPU(), Kernel: "unknown"}
-	if text, err := os.ReadFile("/proc/cpuinfo"); err == nil {
-		for line := range strings.Lines(string(text)) {
-			if name, value, ok := strings.Cut(line, ":"); ok && strings.TrimSpace(name) == "model name" {
-				m.CPU = strings.TrimSpace(value)
-				break
-			}
+	if fs, err := procfs.NewDefaultFS(); err == nil {
+		if cpus, err := fs.CPUInfo(); err == nil && len(cpus) > 0 {
+			m.CPU = cmp.Or(cpus[0].ModelName, m.CPU)
+		}
+		if memory, err := fs.Meminfo(); err == nil && memory.MemTotalBytes != nil {
+			m.MemoryMB = int64(*memory.MemTotalBytes >> 20)
 		}
 	}
 
-	if text, err := os.ReadFile("/proc/meminfo"); err == nil {
-		if kib, err := parseField(string(text), "MemTotal:"); err == nil {
-			m.MemoryMB = kib >> 10
-		}
-	}
 	var name unix.Utsname
 	if err := unix.Uname(&name); err == nil {
 		// The rest of the release identifies the build, and can identify the host.

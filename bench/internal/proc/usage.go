@@ -3,12 +3,10 @@ package proc
 import (
 	"errors"
 	"fmt"
-	"os"
-	"strconv"
-	"strings"
 	"syscall"
 	"time"
 
+	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 )
 
@@ -35,23 +33,16 @@ func (u Usage) Plus(other Usage) Usage {
 
 // UsageOf reads the usage of a process.
 func UsageOf(pid int) (Usage, error) {
-	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	p, err := procfs.NewProc(pid)
 	if err != nil {
-		return Usage{}, fmt.Errorf("read the CPU time of process %d: %w", pid, err)
+		return Usage{}, fmt.Errorf("find process %d: %w", pid, err)
 	}
-	cpu, err := parseCPU(string(stat))
-	if err != nil {
-		return Usage{}, fmt.Errorf("read the CPU time of process %d: %w", pid, err)
+	stat, statErr := p.Stat()
+	io, ioErr := p.IO()
+	if err := errors.Join(statErr, ioErr); err != nil {
+		return Usage{}, fmt.Errorf("read the usage of process %d: %w", pid, err)
 	}
-	io, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", pid))
-	if err != nil {
-		return Usage{}, fmt.Errorf("read the writes of process %d: %w", pid, err)
-	}
-	written, err := parseField(string(io), "write_bytes:")
-	if err != nil {
-		return Usage{}, fmt.Errorf("read the writes of process %d: %w", pid, err)
-	}
-	return Usage{CPU: cpu, Written: written}, nil
+	return Usage{CPU: time.Duration(stat.UTime+stat.STime) * tick, Written: int64(io.WriteBytes)}, nil
 }
 
 // CPUOf returns the CPU time of a process, more precisely than [UsageOf].
@@ -83,51 +74,16 @@ type Memory struct {
 
 // MemoryOf reads the resident memory of a process.
 func MemoryOf(pid int) (Memory, error) {
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	p, err := procfs.NewProc(pid)
+	if err != nil {
+		return Memory{}, fmt.Errorf("find process %d: %w", pid, err)
+	}
+	s, err := p.NewStatus()
 	if err != nil {
 		return Memory{}, fmt.Errorf("read the memory of process %d: %w", pid, err)
 	}
-	var m Memory
-	fields := map[string]*int64{"VmRSS:": &m.Resident, "RssAnon:": &m.Anonymous, "RssFile:": &m.File, "VmHWM:": &m.Peak}
-	for name, bytes := range fields {
-		kib, err := parseField(string(status), name)
-		if err != nil {
-			return Memory{}, fmt.Errorf("read the memory of process %d: %w", pid, err)
-		}
-		*bytes = kib << 10
+	if s.VmRSS == 0 { // a zombie has no memory to report
+		return Memory{}, fmt.Errorf("read the memory of process %d: it has exited", pid)
 	}
-	return m, nil
-}
-
-// parseCPU reads user and system time from /proc/PID/stat. The command name, in parentheses, can
-// contain any character.
-func parseCPU(stat string) (time.Duration, error) {
-	const user, system = 11, 12 // field indexes after the name
-	fields := strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:])
-	if len(fields) <= system {
-		return 0, errors.New("too few fields")
-	}
-	var ticks int64
-	for _, field := range fields[user : system+1] {
-		n, err := strconv.ParseInt(field, 10, 64)
-		if err != nil {
-			return 0, err
-		}
-		ticks += n
-	}
-	return time.Duration(ticks) * tick, nil
-}
-
-// parseField reads the number on the line that begins with name.
-func parseField(text, name string) (int64, error) {
-	for line := range strings.Lines(text) {
-		if value, ok := strings.CutPrefix(line, name); ok {
-			fields := strings.Fields(value)
-			if len(fields) == 0 {
-				break
-			}
-			return strconv.ParseInt(fields[0], 10, 64)
-		}
-	}
-	return 0, fmt.Errorf("missing field %s", name)
+	return Memory{Resident: int64(s.VmRSS), Anonymous: int64(s.RssAnon), File: int64(s.RssFile), Peak: int64(s.VmHWM)}, nil
 }
