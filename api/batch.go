@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 
+	"google.golang.org/grpc"
+
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
@@ -21,43 +23,11 @@ import (
 // BatchRenew implements leasepb.LeaseServiceServer. It proposes all valid renewals together;
 // only the invalid ones fail.
 func (s *leaseServer) BatchRenew(ctx context.Context, req *leasepb.BatchRenewRequest) (*leasepb.BatchResponse, error) {
-	response, err := s.routeBatchRenew(ctx, req)
-	if err != nil {
-		return nil, err
-	}
-	response.Results = rejectionsOf(ctx).insertInto(response.GetResults())
-	return response, nil
-}
-
-// routeBatchRenew serves the allowed renewals if this node is the leader, and otherwise forwards them.
-func (s *leaseServer) routeBatchRenew(
-	ctx context.Context,
-	req *leasepb.BatchRenewRequest,
-) (*leasepb.BatchResponse, error) {
 	if err := checkRenewals(req); err != nil {
 		return nil, err
 	}
-	n := len(req.GetRenewals())
 	b := newBatch(req.GetRenewals(), wire.RenewFromProto)
-	if len(b.valid) == 0 {
-		s.node.Backend().CountRequest(ctx)
-		return &leasepb.BatchResponse{Results: b.results, Leader: s.leader()}, nil
-	}
-
-	return route(ctx, s, routedCall[*leasepb.BatchRenewRequest, *leasepb.BatchResponse]{
-		operation: wire.BatchOperation{Name: "renew", Leases: n},
-		effect:    wire.Mutates,
-		request:   req,
-		remote:    leasepb.LeaseServiceClient.BatchRenew,
-		local: func(ctx context.Context) (*leasepb.BatchResponse, error) {
-			outcomes, err := s.proposeAll(ctx, b.valid)
-			if err != nil {
-				return nil, err
-			}
-			b.setOutcomes(outcomes)
-			return &leasepb.BatchResponse{Results: b.results, Leader: s.batchLeader(outcomes)}, nil
-		},
-	})
+	return serveBatch(ctx, s, "renew", req, b, leasepb.LeaseServiceClient.BatchRenew)
 }
 
 // BatchRelease implements leasepb.LeaseServiceServer. It proposes all valid releases together;
@@ -66,34 +36,32 @@ func (s *leaseServer) BatchRelease(
 	ctx context.Context,
 	req *leasepb.BatchReleaseRequest,
 ) (*leasepb.BatchResponse, error) {
-	response, err := s.routeBatchRelease(ctx, req)
-	if err != nil {
-		return nil, err
-	}
-	response.Results = rejectionsOf(ctx).insertInto(response.GetResults())
-	return response, nil
-}
-
-// routeBatchRelease serves the allowed releases if this node is the leader, and otherwise forwards them.
-func (s *leaseServer) routeBatchRelease(
-	ctx context.Context,
-	req *leasepb.BatchReleaseRequest,
-) (*leasepb.BatchResponse, error) {
 	if err := checkReleases(req); err != nil {
 		return nil, err
 	}
-	n := len(req.GetReleases())
 	b := newBatch(req.GetReleases(), wire.BatchedReleaseFromProto)
+	return serveBatch(ctx, s, "release", req, b, leasepb.LeaseServiceClient.BatchRelease)
+}
+
+// serveBatch proposes b, which was read from req, if this node is the leader, and otherwise forwards req with remote.
+func serveBatch[Request any](
+	ctx context.Context,
+	s *leaseServer,
+	name string,
+	req Request,
+	b *batch,
+	remote func(leasepb.LeaseServiceClient, context.Context, Request, ...grpc.CallOption) (*leasepb.BatchResponse, error),
+) (*leasepb.BatchResponse, error) {
 	if len(b.valid) == 0 {
 		s.node.Backend().CountRequest(ctx)
-		return &leasepb.BatchResponse{Results: b.results, Leader: s.leader()}, nil
+		return &leasepb.BatchResponse{Results: rejectionsOf(ctx).insertInto(b.results), Leader: s.leader()}, nil
 	}
 
-	return route(ctx, s, routedCall[*leasepb.BatchReleaseRequest, *leasepb.BatchResponse]{
-		operation: wire.BatchOperation{Name: "release", Leases: n},
+	response, err := route(ctx, s, routedCall[Request, *leasepb.BatchResponse]{
+		operation: wire.BatchOperation{Name: name, Leases: len(b.results)},
 		effect:    wire.Mutates,
 		request:   req,
-		remote:    leasepb.LeaseServiceClient.BatchRelease,
+		remote:    remote,
 		local: func(ctx context.Context) (*leasepb.BatchResponse, error) {
 			outcomes, err := s.proposeAll(ctx, b.valid)
 			if err != nil {
@@ -103,6 +71,11 @@ func (s *leaseServer) routeBatchRelease(
 			return &leasepb.BatchResponse{Results: b.results, Leader: s.batchLeader(outcomes)}, nil
 		},
 	})
+	if err != nil {
+		return nil, err
+	}
+	response.Results = rejectionsOf(ctx).insertInto(response.GetResults())
+	return response, nil
 }
 
 // checkRenewals and checkReleases enforce the batch limit before anything is allocated per element.
