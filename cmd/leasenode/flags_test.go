@@ -198,24 +198,3 @@ func TestRoundedDuration(t *testing.T) {
 		assert.Equal(t, want, roundedDuration(in), "length")
 	}
 }
-
-// typedName recovers what the user typed from the path of the binary. Go's build directories imply "go run".
-func TestTypedName(t *testing.T) {
-	hash := strings.Repeat("0123abcd", 8)
-	notCached := "/home/u/" + hash + "-e/leasenode" // the build cache uses the suffix -d
-	const module = "go run github.com/leasenode/leasenode/cmd/leasenode"
-	for in, want := range map[string]string{
-		"leasenode":                           "leasenode",
-		"./bin/leasenode":                     "./bin/leasenode",
-		"/my bin/ln":                          "'/my bin/ln'",
-		"/tmp/go-build123/b001/exe/leasenode": module,
-		"/root/.cache/go-build/ab/abcd-d/leasenode": module,
-		"/other/" + hash + "-d/leasenode":           module,
-		"/home/go-builder/leasenode":                "/home/go-builder/leasenode",
-		notCached:                                   notCached,
-	} {
-		assert.Equal(t, want, typedName(in), in)
-	}
-	t.Chdir("../..")
-	assert.Equal(t, "go run ./cmd/leasenode", typedName("/tmp/go-build123/b001/exe/leasenode"), "in the module")
-}

@@ -3,9 +3,6 @@ package main
 import (
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
-	"regexp"
 	"strconv"
 	"strings"
 
@@ -196,25 +193,9 @@ func (a *app) typedClusterFlags(cmd *cobra.Command) (words []string) {
 
 // commandLine returns a shell-quoted leasenode command.
 func (a *app) commandLine(words ...string) string {
-	quoted := []string{typedName(a.name)}
+	quoted := []string{quote.ShellWord(a.name)}
 	for _, word := range words {
 		quoted = append(quoted, quote.ShellWord(word))
 	}
 	return strings.Join(quoted, " ")
-}
-
-// goRun matches the paths at which "go run" keeps its binaries: a go-build directory, or an entry of the build
-// cache.
-var goRun = regexp.MustCompile(`[/\\]go-build[0-9]*[/\\]|[/\\][0-9a-f]{64}-d[/\\]`)
-
-// typedName returns the command that runs this binary: its name, or a "go run" command.
-func typedName(name string) string {
-	if !goRun.MatchString(name) {
-		return quote.ShellWord(name)
-	}
-	const here = "./cmd/leasenode"
-	if _, err := os.Stat(filepath.Join(here, "main.go")); err == nil {
-		return "go run " + here
-	}
-	return "go run github.com/leasenode/leasenode/cmd/leasenode"
 }
