@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/internal/core"
 	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -142,7 +143,7 @@ func (h *Holder) retryTransient(ctx context.Context, call func(context.Context) 
 		}
 
 		// Wait for the delay that the store has asked for, if any, and then for the usual backoff.
-		if !retry.Sleep(ctx, delay) {
+		if !wakeup.Sleep(ctx, delay) {
 			return err
 		}
 		if !retry.Wait(ctx, n) {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -85,7 +86,7 @@ func (h *Holder) startCleanup(
 func (h *Holder) withCleanupTimeout(timeout time.Duration) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithTimeout(h.cleanupCtx, timeout)
 	unbind := context.AfterFunc(h.openCtx, func() { // runs when shutdown begins
-		retry.Sleep(ctx, h.config.TTL)
+		wakeup.Sleep(ctx, h.config.TTL)
 		cancel()
 	})
 	return ctx, func() {

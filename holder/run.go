@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/internal/core"
 	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -242,7 +243,7 @@ func (r runner) release(ctx context.Context, l *Lease) {
 func withGrace(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	graceCtx, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	unbind := context.AfterFunc(ctx, func() {
-		retry.Sleep(graceCtx, d)
+		wakeup.Sleep(graceCtx, d)
 		cancel(context.Cause(ctx))
 	})
 	return graceCtx, func() {

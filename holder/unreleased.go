@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -59,7 +60,7 @@ func (h *Holder) releaseEventually(l *Lease, err error) {
 
 // releaseLoop runs until no lease is left, or Shutdown takes over.
 func (h *Holder) releaseLoop() {
-	for retry.Sleep(h.openCtx, releaseRetryDelay) {
+	for wakeup.Sleep(h.openCtx, releaseRetryDelay) {
 		// Send batches without a pause for as long as the store serves them.
 		for served := true; served; {
 			batch := h.nextUnreleased()

@@ -17,6 +17,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -81,7 +82,7 @@ func (c *stoppableClock) stop() (resume func()) {
 
 func delay(d time.Duration) storeFault {
 	return func(ctx context.Context, call storeCall) error {
-		if !sleep(ctx, d) {
+		if !wakeup.Sleep(ctx, d) {
 			return ctx.Err()
 		}
 		call.apply()
@@ -303,7 +304,7 @@ func TestSharedSlowStoreMovesNothing(t *testing.T) {
 		defer stop()
 		for _, key := range []string{"k1", "k2"} { // so that an upload is always overdue
 			writing.Go(func() {
-				for i := 0; sleep(ctx, time.Millisecond); i++ {
+				for i := 0; wakeup.Sleep(ctx, time.Millisecond); i++ {
 					busy.do(ctx, noteRequest{key, plain, fmt.Sprint(key, ".", i)})
 				}
 			})

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -134,7 +135,7 @@ func (s *seededRun) anyReplica(random *rand.Rand) *notesReplica {
 
 // clientLoop keeps to one key, so that a key that is stuck does not stop the load on the others.
 func (s *seededRun) clientLoop(running context.Context, random *rand.Rand, id int) {
-	for n := 0; sleep(running, upTo(random, time.Second)); n++ {
+	for n := 0; wakeup.Sleep(running, upTo(random, time.Second)); n++ {
 		request := noteRequest{key: s.keys[id%len(s.keys)], style: pick(random, styles())}
 		if random.IntN(3) > 0 && s.readOnly.Load() == 0 {
 			request.note = fmt.Sprint(id, ".", n)
@@ -186,7 +187,7 @@ func leaderFaults() []seededFault {
 		{"command crashed", func(n nemesis, _ *notesReplica, _ string) bool { return n.crashRun() }},
 		{"slow start", restartingWith(taking(20 * time.Second))},
 		{"failing start", restartingWith(func(run *leaderRun) error {
-			sleep(run.ctx, time.Second)
+			wakeup.Sleep(run.ctx, time.Second)
 			return errKilled
 		})},
 		{"hung stop", func(n nemesis, r *notesReplica, key string) bool {
@@ -355,7 +356,7 @@ func (n nemesis) move(r *notesReplica, key string) *notesReplica {
 	defer r.store.Heal()
 	ctx, cancel := context.WithTimeout(n.Context(), 3*n.config.TTL)
 	defer cancel()
-	for sleep(ctx, 500*time.Millisecond) {
+	for wakeup.Sleep(ctx, 500*time.Millisecond) {
 		if entry := n.anyReplica(n.random); entry != r {
 			result := entry.do(ctx, noteRequest{key: key, style: plain})
 			if next := n.owner(key); result.succeeded && next != r {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
@@ -464,7 +465,7 @@ func queueFor(requestTime time.Duration, served *atomic.Int64) storeFault {
 			defer func() { <-connection }()
 		case <-ctx.Done():
 		}
-		if !sleep(ctx, requestTime) {
+		if !wakeup.Sleep(ctx, requestTime) {
 			return context.Cause(ctx)
 		}
 		call.apply()
@@ -529,7 +530,7 @@ func TestExitOfTheApplicationRepairsTheStore(t *testing.T) {
 		"shutdown": func(r *notesReplica) { require.NoError(r.s, r.stop()) },
 		"shutdown with a slow store": func(r *notesReplica) {
 			r.objects.inject("list", func(ctx context.Context, call storeCall) error {
-				if !sleep(ctx, 4*time.Second) { // longer than a crash waits
+				if !wakeup.Sleep(ctx, 4*time.Second) { // longer than a crash waits
 					return context.Cause(ctx)
 				}
 				call.apply()
@@ -543,7 +544,7 @@ func TestExitOfTheApplicationRepairsTheStore(t *testing.T) {
 				if attempts.Add(1) == 1 {
 					<-ctx.Done()
 				}
-				if !sleep(ctx, 100*time.Millisecond) {
+				if !wakeup.Sleep(ctx, 100*time.Millisecond) {
 					return context.Cause(ctx)
 				}
 				call.apply()

@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
 
@@ -121,7 +122,7 @@ func (f *faultyStore) takeFault(call storeCall) storeFault {
 func (f *faultyStore) call(ctx context.Context, operation, name string, apply func()) error {
 	call := storeCall{operation + " " + abbreviate(name), apply}
 	_, err := objects.Retry(ctx, 0, func(ctx context.Context, _ func()) (any, error) {
-		if !sleep(ctx, storeLatency) {
+		if !wakeup.Sleep(ctx, storeLatency) {
 			return nil, context.Cause(ctx)
 		}
 		if fault := f.takeFault(call); fault != nil {

@@ -14,6 +14,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // startElection starts three replicas with a fixed key. The first is the leader.
@@ -66,7 +68,7 @@ func TestFixedKeyMovesWithoutFailingOverlappingRequests(t *testing.T) {
 				running, stop := context.WithCancel(s.Context())
 				defer stop()
 				clients.Go(func() {
-					for sleep(running, 310*time.Millisecond) {
+					for wakeup.Sleep(running, 310*time.Millisecond) {
 						clients.Go(func() { assert.Contains(s, standby.get("/wait?3s"), "200 r") })
 					}
 				})
@@ -104,7 +106,7 @@ func TestFixedKeySurvivesARollingDeployment(t *testing.T) {
 		running, stop := context.WithCancel(s.Context())
 		for n := range 4 {
 			clients.Go(func() {
-				for ; sleep(running, 70*time.Millisecond); n++ {
+				for ; wakeup.Sleep(running, 70*time.Millisecond); n++ {
 					mu.Lock()
 					via := entries[n%len(entries)]
 					mu.Unlock()

@@ -18,6 +18,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/internal/base/httponce"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/proxy/internal/core"
 )
 
@@ -219,7 +220,7 @@ func (r *relay) watchOwner() {
 	p := r.proxy
 	r.awaitLossOfOwner()
 	lostAt := p.now()
-	for r.ctx.Err() == nil && await(r.ctx, time.After(minOwnerCheck)) {
+	for r.ctx.Err() == nil && wakeup.Sleep(r.ctx, minOwnerCheck) {
 		silence := p.now() - time.Duration(r.waitingSince.Load())
 		peerIsSilent := min(silence, p.now()-lostAt) >= peerSilence
 		unreachableFor, isPeer := p.health.probes.unreachableFor(r.ownerName, p.now())
@@ -232,7 +233,7 @@ func (r *relay) watchOwner() {
 
 // awaitLossOfOwner returns when the key has another owner, the owner is out of reach, or the relay has ended.
 func (r *relay) awaitLossOfOwner() {
-	for delay := minOwnerCheck; await(r.ctx, time.After(delay)); delay = min(delay+delay/20, ondemand.MaxAddressAge) {
+	for delay := minOwnerCheck; wakeup.Sleep(r.ctx, delay); delay = min(delay+delay/20, ondemand.MaxAddressAge) {
 		if r.isOwnerOutOfReach() || r.isOwnerReplaced() {
 			return
 		}

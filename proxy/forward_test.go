@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -188,9 +189,9 @@ func TestForwardingGivesUpOnlyOnASilentFormerOwner(t *testing.T) {
 					fmt.Fprint(w, `{"serial": 1}`)
 					return
 				}
-				sleep(r.Context(), test.headerAfter)
+				wakeup.Sleep(r.Context(), test.headerAfter)
 				w.(http.Flusher).Flush()
-				sleep(r.Context(), test.bodyAfter)
+				wakeup.Sleep(r.Context(), test.bodyAfter)
 				fmt.Fprint(w, "ok")
 			})
 			members, err := s.memory.List(s.Context(), lease.ListRequest{Prefix: ondemand.MemberPrefix, Selection: lease.HeldOnly})

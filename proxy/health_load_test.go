@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // This file has the runs of TestHealthSeeds in which the tenants cause the fault, and so take it with them.
@@ -137,14 +139,14 @@ func (s *loadRun) writeLoop(ctx context.Context, key string) {
 		if len(entries) == 0 || !s.write(ctx, entries[n%len(entries)], key, fmt.Sprint(n), writeInterval).succeeded {
 			s.failed.Add(1)
 		}
-		sleep(ctx, time.Until(next))
+		wakeup.Sleep(ctx, time.Until(next))
 	}
 }
 
 // overloadLoop gives r the symptom for as long as it has the cause.
 func (s *loadRun) overloadLoop(ctx context.Context, r *notesReplica) {
 	await := func(overloaded bool) bool {
-		for s.isOverloaded(r) != overloaded && sleep(ctx, 100*time.Millisecond) {
+		for s.isOverloaded(r) != overloaded && wakeup.Sleep(ctx, 100*time.Millisecond) {
 		}
 		return ctx.Err() == nil
 	}
@@ -157,7 +159,7 @@ func (s *loadRun) overloadLoop(ctx context.Context, r *notesReplica) {
 			r.disk.full.begin(overload, false)
 		case "store":
 			r.objects.inject("", func(_ context.Context, call storeCall) error {
-				sleep(overload, s.latency)
+				wakeup.Sleep(overload, s.latency)
 				call.apply()
 				return nil
 			})

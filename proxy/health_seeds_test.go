@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -268,7 +269,7 @@ func (s *healthRun) write(ctx context.Context, r *notesReplica, key, note string
 }
 
 func (s *healthRun) clientLoop(ctx context.Context, random *rand.Rand, key string) {
-	for n := 0; sleep(ctx, upTo(random, 3*time.Second)); n++ {
+	for n := 0; wakeup.Sleep(ctx, upTo(random, 3*time.Second)); n++ {
 		if entries := s.entries(); assert.NotEmpty(s, entries, "no replica is ready") {
 			s.write(ctx, pick(random, entries), key, fmt.Sprint(n), upTo(random, 30*time.Second))
 		}
@@ -283,7 +284,7 @@ func (s *healthRun) entries() []*notesReplica {
 
 // balanceLoop follows /readyz every 2 s.
 func (s *healthRun) balanceLoop(ctx context.Context) {
-	for sleep(ctx, 2*time.Second) {
+	for wakeup.Sleep(ctx, 2*time.Second) {
 		ready := slices.DeleteFunc(s.all(), func(r *notesReplica) bool { return !r.ready() })
 		s.mu.Lock()
 		s.removed += max(0, len(s.inUse)-len(ready))

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // These tests cover applications that hang or crash, and clients that stall. They run whole proxies on a fake clock;
@@ -53,9 +55,9 @@ func TestHungApplicationIsKilledDespiteNewUploads(t *testing.T) {
 		a.get("/t/k/")
 		result := a.begin("/t/culprit/compute?1h")
 		began := time.Now()
-		for sleep(a.running, 7*time.Second) { // until the application is killed
+		for wakeup.Sleep(a.running, 7*time.Second) { // until the application is killed
 			conn := a.send("POST /t/k/ HTTP/1.1\nHost: a\nContent-Length: 100000\n\n")
-			sleep(a.running, 20*time.Second)
+			wakeup.Sleep(a.running, 20*time.Second)
 			require.NoError(s, conn.Close())
 		}
 

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
@@ -58,7 +59,7 @@ func (s *notesService) runOnLeader(start leaderStep) {
 func TestLeaderStartIsStoredTogetherOrNever(t *testing.T) {
 	simulateNotes(t, func(s *notesService) {
 		s.runOnLeader(s.migration(func(run *leaderRun) error {
-			sleep(run.ctx, 5*time.Second) // long enough for any upload
+			wakeup.Sleep(run.ctx, 5*time.Second) // long enough for any upload
 			if run.Lease.Epoch()%2 == 1 {
 				return errKilled
 			}
@@ -217,7 +218,7 @@ func TestLeaderStartOutlastsItsTimeoutWhileItWrites(t *testing.T) {
 					db, _ := sql.Open("sqlite", run.Database+"?_pragma=synchronous(OFF)&_pragma=cache_size(10)")
 					defer db.Close()
 					_, err := db.Exec("CREATE TABLE IF NOT EXISTS filler (bytes); " + begin)
-					for i := 0; i < 4 && err == nil && sleep(run.ctx, 6*time.Second); i++ {
+					for i := 0; i < 4 && err == nil && wakeup.Sleep(run.ctx, 6*time.Second); i++ {
 						_, err = db.Exec("INSERT INTO filler VALUES (zeroblob(200000))")
 					}
 					return err
@@ -239,7 +240,7 @@ func TestLeaderDownloadIsEndedOnlyByAShutdown(t *testing.T) {
 
 		slow := s.launch()
 		slow.objects.inject("get data/", func(ctx context.Context, call storeCall) error {
-			sleep(ctx, 25*time.Second)
+			wakeup.Sleep(ctx, 25*time.Second)
 			call.apply()
 			return ctx.Err()
 		})
@@ -327,7 +328,7 @@ func TestLeaderStartThatFailsGetsTheHintsThatApply(t *testing.T) {
 			response = responseTo(func(run *leaderRun) error {
 				r.disk.limit.Store(&diskLimit{dir: os.TempDir(), bytes: 6 << 20})
 				_ = os.WriteFile(run.Database+"-spill", make([]byte, test.bytes), 0o600)
-				sleep(run.ctx, test.delay)
+				wakeup.Sleep(run.ctx, test.delay)
 				return errKilled
 			})
 			require.Regexp(s, "^503 .*TMPDIR is full", response)

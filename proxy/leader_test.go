@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy"
 )
@@ -63,7 +64,7 @@ func (run *leaderRun) take(step *atomic.Pointer[leaderStep]) error {
 // taking returns a step that takes d, unless the run is killed.
 func taking(d time.Duration) leaderStep {
 	return func(run *leaderRun) error {
-		sleep(run.ctx, d)
+		wakeup.Sleep(run.ctx, d)
 		return nil
 	}
 }
@@ -121,11 +122,11 @@ func (run *leaderRun) guard(terminate func()) {
 	context.AfterFunc(run.Terminate, terminate)
 	context.AfterFunc(run.Kill, func() { run.crash(errKilled) })
 	for run.Lease.Held() && run.ctx.Err() == nil {
-		sleep(run.Lease.Context(), 250*time.Millisecond)
+		wakeup.Sleep(run.Lease.Context(), 250*time.Millisecond)
 	}
 	terminate()
 	if !run.Lease.Ended() {
-		sleep(run.ctx, run.Margin/2)
+		wakeup.Sleep(run.ctx, run.Margin/2)
 	}
 	run.crash(errKilled)
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -62,7 +63,7 @@ func (p *proxy) checkNaming() error {
 
 // namingLoop repeats checkNaming until the proxy shuts down.
 func (p *proxy) namingLoop() {
-	for await(p.serving, time.After(namingInterval)) {
+	for wakeup.Sleep(p.serving, namingInterval) {
 		if err := p.checkNaming(); errors.Is(err, errOtherNaming) {
 			p.stopServing(err)
 		}

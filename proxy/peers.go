@@ -10,6 +10,7 @@ import (
 	"net/url"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -78,7 +79,7 @@ func (p *proxy) reloadLoop(ctx context.Context) {
 	if p.certificates == nil {
 		return
 	}
-	for await(ctx, p.Reload) {
+	for wakeup.Await(ctx, p.Reload) {
 		p.certificates.Reload()
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
@@ -37,7 +38,7 @@ func TestPreferredReplicaLeadsAgainAfterEachRestart(t *testing.T) {
 		running, stop := context.WithCancel(s.Context())
 		defer stop()
 		client.Go(func() {
-			for sleep(running, 250*time.Millisecond) {
+			for wakeup.Sleep(running, 250*time.Millisecond) {
 				assert.Regexp(s, "^200 ", entry.get("/"))
 			}
 		})

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
@@ -71,7 +72,7 @@ func (l *mixedLoad) pick() *replica {
 // repeat starts a client that waits for a random time, and then calls request again and again until ctx ends.
 func (l *mixedLoad) repeat(ctx context.Context, request func()) {
 	l.clients.Go(func() {
-		sleep(ctx, rand.N(10*time.Second))
+		wakeup.Sleep(ctx, rand.N(10*time.Second))
 		for ctx.Err() == nil {
 			request()
 		}
@@ -121,7 +122,7 @@ func (l *mixedLoad) addTenant(ctx context.Context, key string, actions []string)
 	l.repeat(ctx, func() {
 		took := timed(func() { l.mustComplete("/t/" + key + "/wait?20ms") })
 		assert.Less(l.s, took, maxDelay, "%s with %v", key, actions)
-		sleep(ctx, rand.N(2*time.Second))
+		wakeup.Sleep(ctx, rand.N(2*time.Second))
 	})
 }
 
@@ -267,7 +268,7 @@ func TestShutdownWaitsForEveryStopCallback(t *testing.T) {
 		var saved atomic.Int64
 		a.handle("stop", func(_ http.ResponseWriter, r *http.Request) {
 			assert.LessOrEqual(s, a.open.Load(), int64(maxCallbacks), "concurrent callbacks")
-			if sleep(r.Context(), time.Minute) {
+			if wakeup.Sleep(r.Context(), time.Minute) {
 				saved.Add(1)
 			}
 		})

@@ -22,6 +22,7 @@ import (
 
 	"golang.org/x/net/netutil"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/internal/test/pipenet"
@@ -257,15 +258,6 @@ func (r *replica) runApplication(p proxy.Process) error {
 	return context.Cause(r.running)
 }
 
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
-
 // handle makes the application call h for an action, before it does what it otherwise would. The actions of
 // callbacks are "start" and "stop", and that of the default health check is "/".
 func (r *replica) handle(action string, h http.HandlerFunc) { r.handlers.Store(action, h) }
@@ -288,16 +280,16 @@ func (r *replica) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 	d, _ := time.ParseDuration(request.URL.RawQuery)
 	switch action {
 	case "wait": // until the client leaves
-		sleep(request.Context(), d)
+		wakeup.Sleep(request.Context(), d)
 	case "stop": // lets the handlers of cut connections return
 		time.Sleep(time.Millisecond)
 	case "compute":
-		sleep(r.running, d)
+		wakeup.Sleep(r.running, d)
 	case "answer":
 		w.Header().Set("Content-Type", "text/event-stream")
 		// On the fake clock, a write could coincide with each tick of the proxy, which would see a blocked client.
 		const offset = time.Microsecond
-		for ; d > 0 && sleep(request.Context(), time.Second-offset); d -= time.Second {
+		for ; d > 0 && wakeup.Sleep(request.Context(), time.Second-offset); d -= time.Second {
 			fmt.Fprintln(w)
 			w.(http.Flusher).Flush()
 			time.Sleep(offset)
@@ -307,7 +299,7 @@ func (r *replica) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 		defer conn.Close()
 		fmt.Fprint(conn, "HTTP/1.1 101 OK\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
 		_, _ = io.Copy(conn, buffer)
-		sleep(r.running, d)
+		wakeup.Sleep(r.running, d)
 		return
 	}
 	if r.running.Err() != nil {

@@ -43,5 +43,5 @@ func (v *vitals) notePassedCheck() {
 func (v *vitals) awaitHealthy(ctx context.Context) bool {
 	passed := *v.nextPass.Load()
 	wakeup.Signal(v.checkWanted)
-	return await(ctx, passed)
+	return wakeup.Await(ctx, passed)
 }

@@ -23,6 +23,7 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/test/bubble"
@@ -191,7 +192,7 @@ func (m *meteredCluster) during(f func()) (requests, dials int) {
 // Watch sends a position every two seconds, each subject to the node's fault.
 func (b *backend) Watch(_ *leasepb.WatchRequest, stream leasepb.LeaseService_WatchServer) error {
 	send := func(context.Context, any) (any, error) { return nil, nil }
-	for ctx := stream.Context(); ctx.Err() == nil; retry.Sleep(ctx, 2*time.Second) {
+	for ctx := stream.Context(); ctx.Err() == nil; wakeup.Sleep(ctx, 2*time.Second) {
 		if _, err := b.intercept(ctx, nil, nil, send); err != nil {
 			return err
 		}

@@ -15,7 +15,7 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/test/bubble"
@@ -35,7 +35,7 @@ func delayResponses(d time.Duration, nodes ...*backend) {
 		b.set(func() {
 			b.fault = func(ctx context.Context, _ int, serve serveCall) (any, error) {
 				resp, err := serve()
-				if !retry.Sleep(ctx, d) {
+				if !wakeup.Sleep(ctx, d) {
 					return nil, ctx.Err()
 				}
 				return resp, err
@@ -272,7 +272,7 @@ func TestSlowConnectingIsNotAbandoned(t *testing.T) {
 			l := bufconn.Listen(1 << 16)
 			serveNode(t, l, &backend{store: leasetest.NewMemory(lease.NewSystemClock())})
 			c, err := client.Dial([]string{"far"}, client.WithDialer(func(ctx context.Context, _ string) (net.Conn, error) {
-				retry.Sleep(ctx, 6*time.Second)
+				wakeup.Sleep(ctx, 6*time.Second)
 				return l.DialContext(ctx)
 			}))
 			require.NoError(t, err, "dial")

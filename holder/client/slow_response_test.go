@@ -14,7 +14,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -49,7 +49,7 @@ func slowDown(nodes []*backend, clock lease.Clock, first func(context.Context) (
 		}
 		servedAt.LoadOrStore(path.Base(method), clock.Monotonic())
 		resp, err := serve()
-		retry.Sleep(ctx, slowResponse)
+		wakeup.Sleep(ctx, slowResponse)
 		return resp, err
 	}
 	for _, b := range nodes {

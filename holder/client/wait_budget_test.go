@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
@@ -53,7 +53,7 @@ func TestWaitsDoNotMultiplyABacklog(t *testing.T) {
 				node.fault = func(ctx context.Context, _ int, serve serveCall) (any, error) {
 					busy <- struct{}{}
 					defer func() { <-busy }()
-					retry.Sleep(ctx, 100*time.Millisecond)
+					wakeup.Sleep(ctx, 100*time.Millisecond)
 					return serve()
 				}
 			}
@@ -94,7 +94,7 @@ func TestWaitsStayQueuedWithAnEmptyBudget(t *testing.T) {
 				queued.Add(1)
 				resp, err := serve()
 				queued.Add(-1)
-				retry.Sleep(ctx, 50*time.Millisecond)
+				wakeup.Sleep(ctx, 50*time.Millisecond)
 				return resp, err
 			}
 		}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/retry"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -136,7 +137,7 @@ func (w *watch) run(ctx context.Context, yield func(lease.WatchUpdate, error) bo
 			}
 		}
 		w.nextEndpoint = slices.Index(addrs, addr) + 1
-		retry.Sleep(ctx, retry.Requested(failure.err))
+		wakeup.Sleep(ctx, retry.Requested(failure.err))
 		ctx = retry.For(ctx, retry.PurposeAfter(failure.err))
 	}
 }

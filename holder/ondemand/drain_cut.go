@@ -3,8 +3,8 @@ package ondemand
 import (
 	"context"
 
-	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/holder/ondemand/internal/keystate"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // HandOver is like [Replica.Drain], but cuts no callers. These keys stay until you call [Replica.Cut]:
@@ -80,7 +80,7 @@ func (r *Replica[T]) pauseRequests(ctx context.Context) {
 
 		// A request has turned out to be long. Serve the waiting callers before the next attempt.
 		r.readmitCallers()
-		retry.Sleep(ctx, keystate.ShortRequest)
+		wakeup.Sleep(ctx, keystate.ShortRequest)
 	}
 }
 
@@ -107,7 +107,7 @@ func (r *Replica[T]) readmitCallers() {
 // awaitAll waits until condition, which runs under the mutex, is true for all keys.
 func (r *Replica[T]) awaitAll(ctx context.Context, condition func(*activation[T]) bool) error {
 	for !r.allKeysMeet(condition) {
-		if !retry.Sleep(ctx, pollInterval) {
+		if !wakeup.Sleep(ctx, pollInterval) {
 			return context.Cause(ctx)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/leasenode/leasenode/holder/ondemand/internal/keystate"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -102,9 +103,9 @@ func (r *Replica[T]) reserve(key string) (*activation[T], error) {
 		displaced := displaceable.takeOldest()
 		displaced.stopLocked(ReasonDisplaced)
 		r.mu.Unlock()
-		err := await(ctx, displaced.stopped)
+		stopped := wakeup.Await(ctx, displaced.stopped)
 		r.mu.Lock()
-		if err != nil {
+		if !stopped {
 			return nil, fmt.Errorf("%w: the key that it displaces is still stopping", errPending)
 		}
 	}

@@ -108,12 +108,3 @@ func (r *Replica[T]) Address() string { return r.config.Address }
 // Holder returns the replica's holder, for its metrics or for other keys. Closing it ends every key
 // immediately, and the replica can then only resolve the keys of others.
 func (r *Replica[T]) Holder() *holder.Holder { return r.holder }
-
-func await(ctx context.Context, done <-chan struct{}) error {
-	select {
-	case <-done:
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
-}

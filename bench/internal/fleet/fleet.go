@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/internal/sut"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 const pollInterval = 100 * time.Millisecond
@@ -57,7 +57,7 @@ func (f *fleet) run(ctx context.Context, callers int) {
 			for c := range claims {
 				if err := c.owner.acquire(ctx, c.key); err != nil {
 					f.failure.Store(&err)
-					sut.Sleep(ctx, pollInterval)
+					wakeup.Sleep(ctx, pollInterval)
 					f.requeue(c)
 				}
 			}
@@ -68,7 +68,7 @@ func (f *fleet) run(ctx context.Context, callers int) {
 		if c, ok := f.next(); ok {
 			claims <- c
 		} else {
-			sut.Sleep(ctx, pollInterval)
+			wakeup.Sleep(ctx, pollInterval)
 		}
 	}
 	close(claims)

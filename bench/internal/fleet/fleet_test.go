@@ -13,7 +13,7 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/etcdmember"
 	"github.com/leasenode/leasenode/bench/internal/proc"
 	"github.com/leasenode/leasenode/bench/internal/suite"
-	"github.com/leasenode/leasenode/bench/internal/sut"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/internal/test/proctest"
@@ -142,7 +142,7 @@ func TestCapacity(t *testing.T) {
 			f := &tr.fleet
 			f.offered.Store(initialOffer)
 			go func() {
-				for sut.Sleep(t.Context(), time.Second) {
+				for wakeup.Sleep(t.Context(), time.Second) {
 					f.held.Store(min(f.held.Load()+100, capacity))
 					f.rejections.Add(c.rejections)
 					f.fences.Add(c.fences)

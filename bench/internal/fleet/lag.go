@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/internal/sut"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // lag is how late the load generator ran its goroutines at worst, and how late it may be.
@@ -35,7 +35,7 @@ type lagMeter struct {
 
 func (m *lagMeter) measureLoop(ctx context.Context) {
 	const interval = 20 * time.Millisecond
-	for began := time.Now(); sut.Sleep(ctx, interval); {
+	for began := time.Now(); wakeup.Sleep(ctx, interval); {
 		runtime.Gosched() // a goroutine that a timer wakes skips the run queue, so go to its end
 		now := time.Now()
 		m.observe(now.Sub(began) - interval)
@@ -66,7 +66,7 @@ func collectLoop(ctx context.Context) {
 	const slack = 512 * mib
 	defer debug.SetGCPercent(debug.SetGCPercent(-1))
 	heap := []metrics.Sample{{Name: "/memory/classes/heap/objects:bytes"}, {Name: "/gc/heap/live:bytes"}}
-	for sut.Sleep(ctx, time.Second) {
+	for wakeup.Sleep(ctx, time.Second) {
 		metrics.Read(heap)
 		if used, live := heap[0].Value.Uint64(), heap[1].Value.Uint64(); used > 2*live+slack {
 			runtime.GC()

@@ -10,6 +10,7 @@ import (
 
 	"github.com/leasenode/leasenode/bench/internal/proc"
 	"github.com/leasenode/leasenode/bench/internal/sut"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // This file records what a trial costs: the CPU time, writes and memory of the cluster's nodes, next to the
@@ -135,7 +136,7 @@ func (m *monitor) usedLocked(pid int) proc.Usage {
 }
 
 func (m *monitor) sampleLoop(ctx context.Context) {
-	for sut.Sleep(ctx, time.Second) {
+	for wakeup.Sleep(ctx, time.Second) {
 		m.sample()
 	}
 }
@@ -159,7 +160,7 @@ func (m *monitor) progressLoop(ctx context.Context, w io.Writer, name string) {
 	first := 0 // the index of the sample at which the current interval began
 	for {
 		untilNext := progressInterval - time.Since(m.began)%progressInterval
-		if !sut.Sleep(ctx, untilNext) {
+		if !wakeup.Sleep(ctx, untilNext) {
 			return
 		}
 

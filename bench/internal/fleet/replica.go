@@ -15,8 +15,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 
-	"github.com/leasenode/leasenode/bench/internal/sut"
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // replica is an owner of one key that shares nothing with the others.
@@ -142,7 +142,7 @@ func (e *etcdReplica) hold(ctx context.Context, leases pb.LeaseClient, g etcdGra
 		deadline := g.sent.Add(e.timing.usable())
 		e.deadline.Store(&deadline)
 		fence.Reset(time.Until(deadline))
-		if !sut.Sleep(ctx, time.Until(g.sent.Add(e.timing.interval))) {
+		if !wakeup.Sleep(ctx, time.Until(g.sent.Add(e.timing.interval))) {
 			return
 		}
 
@@ -158,7 +158,7 @@ func (e *etcdReplica) hold(ctx context.Context, leases pb.LeaseClient, g etcdGra
 		switch {
 		case err != nil:
 			stream = nil
-			sut.Sleep(ctx, min(e.timing.interval, time.Second/2)) // KeepAlive waits half a second
+			wakeup.Sleep(ctx, min(e.timing.interval, time.Second/2)) // KeepAlive waits half a second
 		case response.GetTTL() <= 0: // expired
 			return
 		default:

@@ -12,6 +12,7 @@ import (
 
 	"github.com/leasenode/leasenode/bench/internal/proc"
 	"github.com/leasenode/leasenode/bench/internal/sut"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 const (
@@ -148,7 +149,7 @@ func (r *rig) grow(ctx context.Context, s *step) error {
 		key := r.fleet.key(int64(len(r.replicas)))
 		acquiring.Go(func() {
 			for ctx.Err() == nil && one.acquire(ctx, key) != nil {
-				sut.Sleep(ctx, time.Second)
+				wakeup.Sleep(ctx, time.Second)
 			}
 		})
 	}
@@ -269,7 +270,7 @@ func (r *rig) measureRest(ctx context.Context) (used restingUsage, err error) {
 		}
 	}
 	began := time.Now()
-	sut.Sleep(ctx, r.scaled(restWindow))
+	wakeup.Sleep(ctx, r.scaled(restWindow))
 	for i, pid := range pids {
 		cpu, cpuErr := proc.CPUOf(pid)
 		memory, memoryErr := proc.MemoryOf(pid)

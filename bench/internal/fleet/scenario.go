@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/internal/sut"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // This file lists the scenarios and implements their steps, which [trial.run] calls.
@@ -168,7 +168,7 @@ func (t *trial) suspendQuorum(ctx context.Context, stable time.Duration) error {
 		return err
 	}
 
-	sut.Sleep(ctx, t.ttl*3/2)
+	wakeup.Sleep(ctx, t.ttl*3/2)
 	t.note("%s leases were held after %v without a quorum.", count(t.fleet.held.Load()), t.ttl*3/2)
 	if err := signal(syscall.SIGCONT); err != nil {
 		return err

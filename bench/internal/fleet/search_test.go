@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/bench/internal/suite"
-	"github.com/leasenode/leasenode/bench/internal/sut"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/memdir"
 )
@@ -100,7 +100,7 @@ func (e *slowEtcd) Recv() (*pb.LeaseKeepAliveResponse, error) {
 	if e.sent > 1 {
 		<-e.ctx.Done()
 	}
-	sut.Sleep(e.ctx, time.Second)
+	wakeup.Sleep(e.ctx, time.Second)
 	return &pb.LeaseKeepAliveResponse{TTL: 4}, e.ctx.Err()
 }
 

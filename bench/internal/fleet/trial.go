@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/sut"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // result is the outcome of a trial.
@@ -128,7 +129,7 @@ func await(ctx context.Context, timeout time.Duration, done func() bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	for !done() {
-		if !sut.Sleep(ctx, pollInterval) {
+		if !wakeup.Sleep(ctx, pollInterval) {
 			return done()
 		}
 	}

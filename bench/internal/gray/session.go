@@ -8,9 +8,9 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
 
-	"github.com/leasenode/leasenode/bench/internal/sut"
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -73,7 +73,7 @@ func (s etcdSession) own(ctx context.Context, _ string, work func(<-chan struct{
 		if err == nil {
 			work(held.Done())
 		}
-		if !sut.Sleep(ctx, retryBackoff) {
+		if !wakeup.Sleep(ctx, retryBackoff) {
 			return err
 		}
 	}

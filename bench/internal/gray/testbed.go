@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasenode/leasenode/bench/internal/slow"
 	"github.com/leasenode/leasenode/bench/internal/sut"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/internal/chaos/faultynet"
 )
@@ -167,7 +168,7 @@ func (b *testbed) inject(ctx context.Context, cluster *sut.Cluster, leader int) 
 		// The disk stalls for longer and longer, works for 1.5 s after each stall, and finally hangs.
 		for _, stall := range []time.Duration{1100 * ms, 1900 * ms, 3300 * ms, 5800 * ms} {
 			b.disks[leader].Stall(time.Now().Add(stall))
-			sut.Sleep(ctx, stall+1500*ms)
+			wakeup.Sleep(ctx, stall+1500*ms)
 		}
 		b.disks[leader].Stall(time.Now().Add(time.Hour))
 	case followerPauses:
@@ -177,9 +178,9 @@ func (b *testbed) inject(ctx context.Context, cluster *sut.Cluster, leader int) 
 		follower := cluster.Process((leader + 1) % nodeCount)
 		for _, pause := range []time.Duration{400 * ms, 800 * ms, 1500 * ms, 2500 * ms, 2500 * ms} {
 			err = errors.Join(err, follower.Signal(unix.SIGSTOP))
-			sut.Sleep(ctx, pause)
+			wakeup.Sleep(ctx, pause)
 			err = errors.Join(err, follower.Signal(unix.SIGCONT))
-			sut.Sleep(ctx, 600*ms)
+			wakeup.Sleep(ctx, 600*ms)
 		}
 		return errors.Join(err, cluster.Process(leader).Signal(unix.SIGSTOP))
 	case connectionsDropped:

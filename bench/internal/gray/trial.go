@@ -14,6 +14,7 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/client"
 	"github.com/leasenode/leasenode/bench/internal/sut"
 	"github.com/leasenode/leasenode/internal/base/proccluster"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -155,7 +156,7 @@ func (r *runner) startOwners(ctx context.Context) error {
 				fmt.Fprintf(os.Stderr, "%s: %s gave up: %v\n", filepath.Base(r.Dir), key, err)
 			}
 		})
-		sut.Sleep(ctx, r.TTL/3/ownerCount)
+		wakeup.Sleep(ctx, r.TTL/3/ownerCount)
 	}
 
 	return retry(ctx, func(context.Context) error {
@@ -187,7 +188,7 @@ func (r *runner) measure(ctx context.Context, ready func()) (result, error) {
 	})
 	defer stopWrites()
 
-	sut.Sleep(ctx, baselineTime)
+	wakeup.Sleep(ctx, baselineTime)
 	leader, termBefore, err := r.leadership(ctx)
 	if err != nil {
 		return result{}, err
@@ -205,7 +206,7 @@ func (r *runner) measure(ctx context.Context, ready func()) (result, error) {
 	}
 
 	observed := span{injected, stallEnd.Add(r.Duration)}
-	if !sut.Sleep(ctx, time.Until(observed.to)) {
+	if !wakeup.Sleep(ctx, time.Until(observed.to)) {
 		return result{}, ctx.Err()
 	}
 	stopWrites()
@@ -297,7 +298,7 @@ func retry(ctx context.Context, attempt func(context.Context) error) error {
 		if err == nil {
 			return nil
 		}
-		if !sut.Sleep(ctx, retryBackoff) {
+		if !wakeup.Sleep(ctx, retryBackoff) {
 			return err
 		}
 	}

@@ -5,6 +5,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // Call sends one request for a client. Clients are numbered from 0, and a client's calls never
@@ -78,12 +80,12 @@ func (l Load) Run(ctx context.Context, call Call) (Result, error) {
 		clients.Go(func() { r.clientLoop(callCtx, i, byClient[i]) })
 	}
 	if l.Warm > 0 {
-		wait(ctx, l.Warm)
+		wakeup.Sleep(ctx, l.Warm)
 		window.from = l.edge()
 	}
 
 	r.windowOpened.Store(true)
-	wait(ctx, l.Window)
+	wakeup.Sleep(ctx, l.Window)
 	if l.End == LetFinish {
 		select {
 		case <-r.returned:
@@ -153,16 +155,6 @@ type running struct {
 
 	returns  sync.Once     // closes returned
 	returned chan struct{} // closed when the first call returns in the window
-}
-
-// wait returns after d, or when ctx is done.
-func wait(ctx context.Context, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
-	}
 }
 
 // clientLoop makes one client's calls until the window closes, and records their outcomes in w.

@@ -14,6 +14,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/portblock"
 	"github.com/leasenode/leasenode/internal/base/proccluster"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // members is how many processes a cluster has.
@@ -169,7 +170,7 @@ func (c *Cluster) AwaitLeader(ctx context.Context) (int, error) {
 		if err == nil {
 			return leader, nil
 		}
-		if !Sleep(ctx, probeInterval) {
+		if !wakeup.Sleep(ctx, probeInterval) {
 			return leader, err
 		}
 	}
@@ -252,16 +253,4 @@ func (c *Cluster) Close() error {
 	}
 	c.cgroups = nil
 	return err
-}
-
-// Sleep waits for d. It returns false if ctx is done first.
-func Sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }

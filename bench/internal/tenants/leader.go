@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/slow"
-	"github.com/leasenode/leasenode/bench/internal/sut"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // This file is the leader phase. It checks that the clients of a service notice nothing when the cluster's leader
@@ -90,7 +90,7 @@ func (t leaderTrial) repeat(ctx context.Context, fault leaderFault) error {
 		if err := t.cluster.AwaitReady(ctx); err != nil {
 			return err
 		}
-		sut.Sleep(ctx, recoveryTime)
+		wakeup.Sleep(ctx, recoveryTime)
 		successor, err := t.cluster.AwaitLeader(ctx)
 		if err != nil {
 			return err
@@ -107,7 +107,7 @@ func (t leaderTrial) kill(ctx context.Context, member int) error {
 	if err := t.cluster.Kill(member); err != nil {
 		return err
 	}
-	sut.Sleep(ctx, faultDuration)
+	wakeup.Sleep(ctx, faultDuration)
 	return t.cluster.Restart(member)
 }
 
@@ -116,13 +116,13 @@ func (t leaderTrial) freeze(ctx context.Context, member int) error {
 	if err := process.Signal(syscall.SIGSTOP); err != nil {
 		return err
 	}
-	sut.Sleep(ctx, faultDuration)
+	wakeup.Sleep(ctx, faultDuration)
 	return process.Signal(syscall.SIGCONT)
 }
 
 func (t leaderTrial) hangDisk(ctx context.Context, member int) error {
 	t.disks[member].Stall(time.Now().Add(faultDuration))
-	sut.Sleep(ctx, faultDuration)
+	wakeup.Sleep(ctx, faultDuration)
 	return ctx.Err()
 }
 

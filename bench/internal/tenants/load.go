@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/internal/sut"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // This file generates the client traffic of the mixed and leader phases. Tenants are numbered, and each kind of
@@ -82,7 +82,7 @@ func underLoad(ctx context.Context, loads []*load, disturb func() error) error {
 			l.startClients(ctx, tenant)
 		}
 	}
-	sut.Sleep(ctx, warmUp)
+	wakeup.Sleep(ctx, warmUp)
 	err := disturb()
 	for _, l := range loads {
 		close(l.stop)

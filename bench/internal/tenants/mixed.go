@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/internal/sut"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // This file is the mixed phase of the benchmark, which measures what a deployment does to requests. While clients send
@@ -103,7 +103,7 @@ func (d *deployment) restart(ctx context.Context, i int) error {
 // settle waits for settleTime, and returns the largest deviation of a replica's keys from the mean,
 // in percent.
 func (d *deployment) settle(ctx context.Context) (float64, error) {
-	sut.Sleep(ctx, settleTime)
+	wakeup.Sleep(ctx, settleTime)
 	counts, err := d.service.keys(ctx)
 	if err != nil {
 		return 0, err

@@ -9,7 +9,7 @@ import (
 
 	"github.com/leasenode/leasenode/bench/internal/proc"
 	"github.com/leasenode/leasenode/bench/internal/report"
-	"github.com/leasenode/leasenode/bench/internal/sut"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 const (
@@ -41,7 +41,7 @@ func (t *sqliteTrial) idlePhase(ctx context.Context) error {
 	}
 	t.results.record(t.figure("seconds to create %s tenants", report.Count(tenants)), time.Since(began).Seconds())
 
-	sut.Sleep(ctx, backgroundTime)
+	wakeup.Sleep(ctx, backgroundTime)
 	t.watchStore(ctx)
 	memory, err := s.residentKiB()
 	if err != nil {
@@ -65,11 +65,11 @@ func (t *sqliteTrial) idlePhase(ctx context.Context) error {
 func (t *sqliteTrial) watchStore(ctx context.Context) {
 	link, idle := t.store.link, t.scale.idle
 	if !t.store.isS3() {
-		sut.Sleep(ctx, idle)
+		wakeup.Sleep(ctx, idle)
 		return
 	}
 	requests, reads := link.requests.Load(), link.manifestReads.Load()
-	sut.Sleep(ctx, idle)
+	wakeup.Sleep(ctx, idle)
 	requests, reads = link.requests.Load()-requests, link.manifestReads.Load()-reads
 	t.results.record(t.figure("reads of leasenode.json while idle for %v", idle), float64(reads))
 	t.results.check(t.figure("other requests to the store while idle for %v", idle), float64(requests), exactly(0))

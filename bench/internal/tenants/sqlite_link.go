@@ -14,7 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/internal/sut"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 const (
@@ -119,7 +119,7 @@ func bufferFor(contentLength int64) int { return int(min(max(contentLength, 4<<1
 func (l *s3Link) awaitQuiet(ctx context.Context) {
 	for ctx.Err() == nil {
 		requests, active := l.requests.Load(), l.active.Load()
-		sut.Sleep(ctx, quietTime)
+		wakeup.Sleep(ctx, quietTime)
 		if active == 0 && l.requests.Load() == requests {
 			return
 		}

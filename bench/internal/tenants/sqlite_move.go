@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/leasenode/leasenode/bench/internal/sut"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // This file has the phases of "bench sqlite" in which tenants change owners: move, deploy and crash. An [owner] value
@@ -84,7 +84,7 @@ func (t *sqliteTrial) plannedMove(ctx context.Context, s *service, tenant movedT
 	if err := t.startReplica(ctx, s, 1); err != nil {
 		return err
 	}
-	sut.Sleep(ctx, discoveryTime)
+	wakeup.Sleep(ctx, discoveryTime)
 	w, tenants := newWriters(s, 1), []int{tenant.number}
 	if err := w.during(ctx, tenants, 100*time.Millisecond, func() error { return s.stopProxy(0) }); err != nil {
 		return err
@@ -148,7 +148,7 @@ func (t *sqliteTrial) replaceAll(ctx context.Context, s *service, w *writers) er
 		old := live[0]
 		live = append(live[1:], free)
 		w.routeTo(live...)
-		sut.Sleep(ctx, time.Second) // stands for --shutdown-delay
+		wakeup.Sleep(ctx, time.Second) // stands for --shutdown-delay
 		if err := s.stopProxy(old); err != nil {
 			return err
 		}
@@ -182,7 +182,7 @@ func (t *sqliteTrial) crashReplica(ctx context.Context, m mode, name string) err
 	if err := t.growTo(ctx, s, replicas); err != nil {
 		return err
 	}
-	sut.Sleep(ctx, sessionJoinTime)
+	wakeup.Sleep(ctx, sessionJoinTime)
 	v := s.victim(owners)
 	if len(v.tenants) != len(owners) {
 		return fmt.Errorf("the victim has %d tenants, want %d", len(v.tenants), len(owners))

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/proc"
-	"github.com/leasenode/leasenode/bench/internal/sut"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // This file has the phases of "bench sqlite" with a fixed key: standby and busy. Their database is tenant 0.
@@ -71,7 +71,7 @@ func (t *sqliteTrial) standbyPhase(ctx context.Context) error {
 	if _, err := t.timeTakeovers(ctx, t.scale.standbyMB); err != nil {
 		return err
 	}
-	sut.Sleep(ctx, time.Minute-time.Since(began))
+	wakeup.Sleep(ctx, time.Minute-time.Since(began))
 	t.results.check("idle standby, requests to the store per minute",
 		(requests()-before)/time.Since(began).Minutes(), atMost(15))
 	t.results.sanityCheck("requests on the standby's own link", requests(), atLeast(1))
@@ -163,7 +163,7 @@ func (t *sqliteTrial) startStandby(ctx context.Context, p *pair) error {
 		return err
 	}
 	for before := time.Duration(0); ctx.Err() == nil; {
-		sut.Sleep(ctx, time.Second)
+		wakeup.Sleep(ctx, time.Second)
 		used, err := proc.CPUOf(p.proxies[p.standby()].PID())
 		if err != nil || used-before <= idleCPU {
 			return err
@@ -183,7 +183,7 @@ func (p *pair) takeOver(ctx context.Context, w *writers, wait time.Duration, fau
 	}
 	w.routeTo(p.standby())
 	err = w.during(ctx, []int{0}, writePause, func() error {
-		sut.Sleep(ctx, wait)
+		wakeup.Sleep(ctx, wait)
 		p.trial.logf("%s: %s", p.proxies[p.leader], fault.name)
 		return fault.inject(p, old.pid)
 	})

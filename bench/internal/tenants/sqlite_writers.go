@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/leasenode/leasenode/bench/internal/sut"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // writers are clients that retry each write until it succeeds. They are safe for concurrent use.
@@ -63,7 +63,7 @@ func (w *writers) write(ctx context.Context, tenant, rows int) error {
 			return err
 		}
 		w.service.trial.logf("tenant %d, proxy %d: %v", tenant, proxy, err)
-		sut.Sleep(ctx, retryBackoff)
+		wakeup.Sleep(ctx, retryBackoff)
 	}
 }
 
@@ -80,7 +80,7 @@ func (w *writers) during(ctx context.Context, tenants []int, pause time.Duration
 				if err := w.write(ctx, tenant, 1); err != nil || last {
 					return err
 				}
-				sut.Sleep(ctx, pause/2+rand.N(pause))
+				wakeup.Sleep(ctx, pause/2+rand.N(pause))
 			}
 		})
 	}

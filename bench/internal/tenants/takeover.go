@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/leasenode/leasenode/bench/internal/sut"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // This file is the takeover phase. A trial fills three replicas with tenants, and makes one of them, the victim,
@@ -123,7 +123,7 @@ func (s *service) fill(ctx context.Context) ([]owner, error) {
 	if err := each(len(owners), read); err != nil {
 		return nil, err
 	}
-	sut.Sleep(ctx, sessionJoinTime)
+	wakeup.Sleep(ctx, sessionJoinTime)
 	err := each(len(owners), read) // again, because some tenants may have moved
 	return owners, err
 }
@@ -158,7 +158,7 @@ func (v *victim) takeOver(ctx context.Context, name string, fault func() error) 
 				return err
 			}
 			failed.Add(1)
-			sut.Sleep(ctx, 10*time.Millisecond)
+			wakeup.Sleep(ctx, 10*time.Millisecond)
 		}
 	})
 	if err != nil {

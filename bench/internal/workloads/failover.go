@@ -13,6 +13,7 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/measure"
 	"github.com/leasenode/leasenode/bench/internal/report"
 	"github.com/leasenode/leasenode/bench/internal/sut"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 const (
@@ -147,7 +148,7 @@ func (t Target) kill(ctx context.Context) (gap time.Duration, err error) {
 // returns when it killed which member, even with an error, so that the caller can restart that member. killedAt is
 // zero if the error came before the kill.
 func (t Target) killWhileWriting(ctx context.Context, w *writing) (killedAt time.Time, member int, err error) {
-	if !sut.Sleep(ctx, beforeKill) {
+	if !wakeup.Sleep(ctx, beforeKill) {
 		return killedAt, 0, context.Cause(ctx)
 	}
 	if err := w.awaitWriteAfter(ctx, time.Now()); err != nil {
@@ -166,7 +167,7 @@ func (t Target) killWhileWriting(ctx context.Context, w *writing) (killedAt time
 	if err := w.awaitWriteAfter(ctx, time.Now()); err != nil {
 		return killedAt, member, fmt.Errorf("after the kill: %w", err)
 	}
-	if !sut.Sleep(ctx, afterKill) {
+	if !wakeup.Sleep(ctx, afterKill) {
 		return killedAt, member, context.Cause(ctx)
 	}
 	return killedAt, member, nil
@@ -196,7 +197,7 @@ func (w *writing) writeLoop(ctx context.Context, call measure.Call, caller int) 
 	for ctx.Err() == nil {
 		began := time.Now()
 		if err := call(ctx, caller); err != nil {
-			sut.Sleep(ctx, writerBackoff)
+			wakeup.Sleep(ctx, writerBackoff)
 			continue
 		}
 		w.successes[caller] = append(w.successes[caller], time.Now())
@@ -223,7 +224,7 @@ func (w *writing) awaitWriteAfter(ctx context.Context, after time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, recoveryTimeout)
 	defer cancel()
 	for w.latest.Load() <= after.UnixNano() {
-		if !sut.Sleep(ctx, writerBackoff) {
+		if !wakeup.Sleep(ctx, writerBackoff) {
 			return fmt.Errorf("no write succeeded: %w", context.Cause(ctx))
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/proc"
 	"github.com/leasenode/leasenode/bench/internal/report"
 	"github.com/leasenode/leasenode/bench/internal/sut"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // idleLocks is how many locks are held at rest.
@@ -97,7 +98,7 @@ func (s *resting) run(ctx context.Context, p RestPlan) (err error) {
 	}()
 	began := time.Now()
 	for i := range time.Duration(idleLocks) {
-		if !sut.Sleep(ctx, time.Until(began.Add(p.Spread*i/idleLocks))) {
+		if !wakeup.Sleep(ctx, time.Until(began.Add(p.Spread*i/idleLocks))) {
 			return context.Cause(ctx)
 		}
 		lock, err := s.lock(ctx, s.cluster.Target())
@@ -124,14 +125,14 @@ func (s *resting) measure(ctx context.Context, p RestPlan) error {
 	if err != nil {
 		return err
 	}
-	if !sut.Sleep(ctx, p.Settle) {
+	if !wakeup.Sleep(ctx, p.Settle) {
 		return context.Cause(ctx)
 	}
 	pid := s.cluster.Pids()[leader]
 	for range p.Rounds {
 		began := time.Now()
 		before, beforeErr := preciseUsage(pid)
-		if !sut.Sleep(ctx, p.Window) {
+		if !wakeup.Sleep(ctx, p.Window) {
 			return context.Cause(ctx)
 		}
 		after, afterErr := preciseUsage(pid)

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/protocol"
 )
 
@@ -45,7 +46,7 @@ func (b Backoff) ceiling(n int) time.Duration {
 }
 
 // Sleep waits for Delay(n). It returns false if ctx ends first.
-func (b Backoff) Sleep(ctx context.Context, n int) bool { return Sleep(ctx, b.Delay(n)) }
+func (b Backoff) Sleep(ctx context.Context, n int) bool { return wakeup.Sleep(ctx, b.Delay(n)) }
 
 // callBackoff is the backoff for calls to the cluster. The usual outage is a change of leader, which takes 20
 // to 300 ms. Delays that doubled could make the caller wait twice that long, so these grow by only 20%.
@@ -78,7 +79,7 @@ func Wait(ctx context.Context, n int) bool {
 		<-ctx.Done()
 		return false
 	}
-	return Sleep(ctx, wait)
+	return wakeup.Sleep(ctx, wait)
 }
 
 // WaitForOwner waits before retry n of a request for a key that is moving between replicas. It returns false if
@@ -97,16 +98,4 @@ func Requested(err error) time.Duration {
 		return 0
 	}
 	return d + rand.N(d/2+1)
-}
-
-// Sleep returns true after d, or false if ctx ends first.
-func Sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }

@@ -1,7 +1,24 @@
-// Package wakeup wakes a goroutine that waits on a channel. It imports only the standard library.
+// Package wakeup waits on channels and timers, and wakes those who wait. It imports only the standard library.
 package wakeup
 
-import "time"
+import (
+	"context"
+	"time"
+)
+
+// Await waits to receive from c. It returns false if ctx has ended, even if c was ready too, so a loop that it
+// controls does not run again after that.
+func Await[T any](ctx context.Context, c <-chan T) bool {
+	select {
+	case <-c:
+		return ctx.Err() == nil
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// Sleep waits for d. Like [Await], it returns false if ctx has ended.
+func Sleep(ctx context.Context, d time.Duration) bool { return Await(ctx, time.After(d)) }
 
 // Signal wakes the receiver of c, which must have capacity one. It never blocks; pending signals
 // are coalesced.

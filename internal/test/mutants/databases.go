@@ -172,7 +172,7 @@ func databases() []Mutant {
 		{
 			Name:    "database-key-released-without-exit",
 			Rule:    "an abandoned key whose database has closed is released only if the application has exited",
-			Edits:   []Edit{{File: "proxy/database.go", Old: "if !await(r.holding, r.exited) {", New: "if false {"}},
+			Edits:   []Edit{{File: "proxy/database.go", Old: "if !wakeup.Await(r.holding, r.exited) {", New: "if false {"}},
 			Package: "./proxy",
 			Test:    "TestExitThatIsNotProvedReleasesNoKeyWhoseDatabaseHasClosed",
 		},

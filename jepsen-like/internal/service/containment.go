@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/jepsen-like/internal/faultystore"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
@@ -91,7 +92,7 @@ func (s *Service) observeContainment(ctx context.Context, victim *replica, depen
 			rounds[i].err = s.writeThrough(ctx, ready)
 			rounds[i].ended = s.Now() - began
 		})
-		sleep(ctx, began+time.Duration(i+1)*roundInterval-s.Now())
+		wakeup.Sleep(ctx, began+time.Duration(i+1)*roundInterval-s.Now())
 	}
 	running.Wait()
 	if ctx.Err() != nil {
@@ -163,7 +164,7 @@ func (s *Service) isReady(ctx context.Context, r *replica) bool {
 
 // awaitRecovery waits while r reports that it is recovering.
 func (s *Service) awaitRecovery(ctx context.Context, r *replica) {
-	for ; ctx.Err() == nil; sleep(ctx, roundInterval) {
+	for ; ctx.Err() == nil; wakeup.Sleep(ctx, roundInterval) {
 		_, body, _ := s.exchange(ctx, r.metrics, "GET /readyz", history.Request{})
 		if !bytes.HasPrefix(body, []byte("recovering")) {
 			return
@@ -173,7 +174,7 @@ func (s *Service) awaitRecovery(ctx context.Context, r *replica) {
 
 // awaitAllReady gives the replicas as long to return after a fault as they have to start, and records any that does not.
 func (s *Service) awaitAllReady(ctx context.Context) {
-	for deadline := s.Now() + startTimeout; ctx.Err() == nil && s.Now() < deadline; sleep(ctx, thinkTime) {
+	for deadline := s.Now() + startTimeout; ctx.Err() == nil && s.Now() < deadline; wakeup.Sleep(ctx, thinkTime) {
 		ready := s.followReadiness(ctx)
 		if len(ready) == len(s.replicas) {
 			return

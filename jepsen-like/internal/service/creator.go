@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"sync"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
@@ -38,7 +39,7 @@ func (c *keyCreator) createLoop(ctx context.Context, s *Service) {
 	for n := range maxCreatedKeys {
 		// The number of keys is limited, so a long run must create them ever more slowly. The pause is 2% of
 		// the time so far, such as 12 s after 10 minutes, but at least three times that of the other clients.
-		sleep(ctx, max(3*s.Pause, s.Now()/50))
+		wakeup.Sleep(ctx, max(3*s.Pause, s.Now()/50))
 		if ctx.Err() != nil {
 			return
 		}
@@ -63,6 +64,6 @@ func (s *Service) readUntilServed(ctx context.Context, k *key) {
 				return
 			}
 		}
-		sleep(ctx, thinkTime)
+		wakeup.Sleep(ctx, thinkTime)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/jepsen-like/internal/faultystore"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
@@ -91,10 +92,10 @@ func (s *Service) Inject(ctx context.Context, kind nemesis.Kind) (err error) {
 // partitionFromCluster disconnects the victim from the cluster until a takeover.
 func (s *Service) partitionFromCluster(ctx context.Context, victim *replica, keys []*key) error {
 	heal := s.Cluster.Partition(victim.route)
-	sleep(ctx, s.leaseTTL) // its leases expire
+	wakeup.Sleep(ctx, s.leaseTTL) // its leases expire
 	err := s.readAfterTakeover(ctx, victim, keys)
 	heal()
-	sleep(ctx, time.Second) // let it run while it is connected again
+	wakeup.Sleep(ctx, time.Second) // let it run while it is connected again
 	return err
 }
 
@@ -140,7 +141,7 @@ func (s *Service) rollingRestart(ctx context.Context) (err error) {
 // scale adds the spare replicas, lets keys move to them, and removes them with writes in flight.
 func (s *Service) scale(ctx context.Context) error {
 	startErr := inParallel(ctx, s.spares, (*replica).start)
-	sleep(ctx, settleTime)
+	wakeup.Sleep(ctx, settleTime)
 	s.surveyLeases(ctx)
 	s.burst(ctx, s.spares[0], s.keys)
 	stopErr := inParallel(ctx, s.spares, (*replica).stop)
@@ -160,12 +161,12 @@ func (s *Service) suspendMidBurst(ctx context.Context, victim *replica, keys []*
 		s.burst(ctx, victim, keys)
 	})
 
-	sleep(stepping, thinkTime)
+	wakeup.Sleep(stepping, thinkTime)
 	for stepping.Err() == nil {
 		signal(victim.appProcesses, resume)
 		time.Sleep(time.Millisecond)
 		signal(victim.appProcesses, suspend)
-		sleep(stepping, stepPause)
+		wakeup.Sleep(stepping, stepPause)
 	}
 }
 
@@ -181,7 +182,7 @@ func (s *Service) pauseUntilTakeover(ctx context.Context, victim *replica, keys 
 	// The supervisor would notice that the leases have expired, and kill the application. So resume the
 	// application first, and give it time to make its late writes.
 	signal(victim.appProcesses, resume)
-	sleep(ctx, thinkTime)
+	wakeup.Sleep(ctx, thinkTime)
 	signal(victim.allProcesses, resume)
 	startErr := inParallel(ctx, successors, (*replica).start)
 	return errors.Join(err, stopErr, startErr)
@@ -204,7 +205,7 @@ func (s *Service) readAfterTakeover(ctx context.Context, former *replica, keys [
 	for _, k := range keys {
 		s.requests.Go(func() { s.read(s.loadCtx, former, k) })
 	}
-	sleep(ctx, thinkTime)
+	wakeup.Sleep(ctx, thinkTime)
 	return err
 }
 
@@ -224,6 +225,6 @@ func (s *Service) isolateFromReplicas(ctx context.Context, victim *replica) {
 		s.burst(ctx, r, s.keys)
 	}
 	victim.peerLink.Set(faults.LinkState{Cut: true})
-	sleep(ctx, settleTime)
+	wakeup.Sleep(ctx, settleTime)
 	victim.peerLink.Set(faults.LinkState{})
 }

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // This file sends the requests to the service: the background load, and the extra requests that faults need.
@@ -55,7 +57,7 @@ func newKey(number int) *key {
 func (s *Service) race(ctx context.Context) error {
 	until := s.Now() + raceTime
 	for n := 0; s.Now() < until; n++ {
-		sleep(ctx, stepPause)
+		wakeup.Sleep(ctx, stepPause)
 		if ctx.Err() != nil {
 			break
 		}
@@ -85,7 +87,7 @@ func (s *Service) requestLoop(target *replica, k *key, random *rand.Rand) {
 		pause = min(pause, busyKeyPause)
 	}
 	for {
-		sleep(s.loadCtx, time.Duration(random.Int64N(int64(2*pause))))
+		wakeup.Sleep(s.loadCtx, time.Duration(random.Int64N(int64(2*pause))))
 		if s.loadCtx.Err() != nil {
 			return
 		}

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/jepsen-like/internal/faultystore"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
@@ -100,7 +101,7 @@ func (s *Service) lateUploadsWhilePaused(
 	signal(victim.allProcesses, suspend)
 
 	// Its leases expire. Other replicas take over its keys, and write to them.
-	sleep(ctx, s.leaseTTL)
+	wakeup.Sleep(ctx, s.leaseTTL)
 	err := s.readAfterTakeover(ctx, victim, keys)
 
 	// Let the victim's writes complete while its successors are stopped. A running successor could hide any damage, by

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/jepsen-like/internal/faultystore"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
@@ -34,7 +35,7 @@ func (s *Service) disturbMounts(
 	}
 
 	err = errors.Join(err, victim.kill(ctx))
-	sleep(ctx, s.leaseTTL+outageTime) // the new owners get outageTime for a few retries
+	wakeup.Sleep(ctx, s.leaseTTL+outageTime) // the new owners get outageTime for a few retries
 
 	for _, r := range s.replicas {
 		err = errors.Join(err, r.mount.Attach())

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/jepsen-like/internal/faultystore"
 )
 
@@ -17,10 +18,10 @@ import (
 // continues while other replicas take over the victim's keys and download the data.
 func (s *Service) slowStore(ctx context.Context, victim *replica, keys []*key, timeline *faultTimeline) error {
 	s.injectS3(faultystore.Delay)
-	sleep(ctx, outageTime)
+	wakeup.Sleep(ctx, outageTime)
 	s.burst(ctx, victim, keys)
 	err := victim.kill(ctx)
-	sleep(ctx, s.leaseTTL+outageTime)
+	wakeup.Sleep(ctx, s.leaseTTL+outageTime)
 	s.healS3(timeline)
 	startErr := victim.start(ctx)
 	return errors.Join(err, startErr)
@@ -37,9 +38,9 @@ func (s *Service) failS3(ctx context.Context, victim *replica, timeline *faultTi
 	successes := slices.Repeat([]faultystore.Fault{faultystore.None}, 2*len(failures))
 	s.injectS3(slices.Concat(failures, successes)...)
 	s.burst(ctx, victim, s.keys)
-	sleep(ctx, outageTime)
+	wakeup.Sleep(ctx, outageTime)
 	err := victim.stop(ctx)
-	sleep(ctx, outageTime)
+	wakeup.Sleep(ctx, outageTime)
 	s.healS3(timeline)
 	startErr := victim.start(ctx)
 	return errors.Join(err, startErr)
@@ -55,7 +56,7 @@ func (s *Service) failS3(ctx context.Context, victim *replica, timeline *faultTi
 func (s *Service) lateUploads(ctx context.Context, victim *replica, keys []*key, timeline *faultTimeline) error {
 	s.holdUploads(ctx, victim, keys)
 	heal := s.Cluster.Partition(victim.route)
-	sleep(ctx, s.leaseTTL) // its leases expire
+	wakeup.Sleep(ctx, s.leaseTTL) // its leases expire
 	err := s.readAfterTakeover(ctx, victim, keys)
 
 	timeline.beginAftermath("resume-owner") // the history records the remaining steps under this name
@@ -73,7 +74,7 @@ func (s *Service) holdUploads(ctx context.Context, victim *replica, keys []*key)
 	ctx, cancel := context.WithTimeout(ctx, s.Recovery)
 	defer cancel()
 	for victim.s3.Affected() == 0 && ctx.Err() == nil {
-		sleep(ctx, thinkTime)
+		wakeup.Sleep(ctx, thinkTime)
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
@@ -35,7 +36,7 @@ const (
 // node reports as complete must be intact.
 func (r *runner) saveBackups(ctx context.Context) {
 	random := rand.New(rand.NewPCG(r.seed, backupStream))
-	for n := 1; sleep(ctx, upTo(random, 2*backupPause)) == nil; n++ {
+	for n := 1; wakeup.Sleep(ctx, upTo(random, 2*backupPause)); n++ {
 		from := r.nodeClients[random.IntN(len(r.nodeClients))]
 		requested := r.cluster.Now()
 		var file bytes.Buffer

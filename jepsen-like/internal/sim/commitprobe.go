@@ -5,6 +5,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // awaitCommit waits for any node to commit a new entry, and reports whether one did. It calls keepWaiting
@@ -51,7 +53,7 @@ func (p *commitProbe) proposeLoop(ctx context.Context, m *machine) {
 				p.stopProposing()
 			}
 		}
-		_ = sleep(ctx, commitPoll)
+		wakeup.Sleep(ctx, commitPoll)
 	}
 }
 

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // failpoint is a fault that hits a single operation. A fault that is scheduled by time would almost always miss: a
@@ -165,7 +167,7 @@ func (proc *process) tryFailpoint(f failpoint) (time.Duration, bool) {
 func (proc *process) maybePause(f failpoint) {
 	if length, fires := proc.tryFailpoint(f); fires {
 		proc.machine.markFaulty(length)
-		_ = sleep(proc.ctx, length)
+		wakeup.Sleep(proc.ctx, length)
 	}
 }
 
@@ -226,6 +228,6 @@ func (proc *process) maybeFillDisk(f failpoint) {
 		length += freeSpaceCacheTime + maxWrite // the fault must outlast the sleep and the write
 		proc.machine.markFaulty(length)
 		proc.drive.fillFor(length)
-		_ = sleep(proc.ctx, freeSpaceCacheTime)
+		wakeup.Sleep(proc.ctx, freeSpaceCacheTime)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 	"github.com/leasenode/leasenode/lease"
@@ -200,7 +201,7 @@ func (r *runner) writeLargeEntries(ctx context.Context) {
 		burstEvery   = 120 // intervals
 		burstEntries = 8
 	)
-	for round := 0; sleep(ctx, interval) == nil; round++ {
+	for round := 0; wakeup.Sleep(ctx, interval); round++ {
 		entries, bytes := 1, 2<<10
 		if round%burstEvery == 0 {
 			entries, bytes = burstEntries, 10*minBandwidth/burstEntries
@@ -227,7 +228,7 @@ func largeEntry(bytes int) []protocol.Mutation {
 func (r *runner) varySettings(ctx context.Context) {
 	random := newRandom(r.seed, "settings")
 	standard := fsm.DefaultSettings()
-	for sleep(ctx, upTo(random, 3*time.Second)) == nil {
+	for wakeup.Sleep(ctx, upTo(random, 3*time.Second)) {
 		changes := map[string]uint64{
 			"history-operations": oneOf(random, 1, 10, 100, standard.HistoryOperations, standard.HistoryOperations),
 			"max-ttl-ms":         oneOf(random, 3000, standard.MaxTTL), // holders stay below both

@@ -9,6 +9,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 )
 
@@ -227,8 +228,8 @@ func (n *network) dial(ctx context.Context, from, target host, addr string) (net
 				continue
 			}
 		}
-		if err := sleep(ctx, roundTrip); err != nil {
-			return failed(err)
+		if !wakeup.Sleep(ctx, roundTrip) {
+			return failed(ctx.Err())
 		}
 		conn, err := n.connect(r, addr)
 		if err != nil {
@@ -271,16 +272,4 @@ func (n *network) drawLatencyLocked(rs *routeState) time.Duration {
 		latency += time.Duration(n.random.Int64N(int64(rs.state.Jitter)))
 	}
 	return latency
-}
-
-// sleep waits for d. It returns the context's error if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) error {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -53,7 +54,7 @@ func historyAll(ctx context.Context, c *client.Client, req lease.HistoryRequest)
 // read; the pages before that are checked all the same.
 func (r *runner) readPages(ctx context.Context) {
 	random := newRandom(r.seed, "pages")
-	for sleep(ctx, upTo(random, 3*time.Second)) == nil {
+	for wakeup.Sleep(ctx, upTo(random, 3*time.Second)) {
 		timed, cancel := context.WithTimeout(ctx, time.Second)
 		check := oneOf(random, checkListing, checkHistory)
 		read, err := check(timed, oneOf(random, r.nodeClients...), random)

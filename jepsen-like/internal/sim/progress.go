@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
@@ -38,7 +39,7 @@ const (
 // within commitBound. If n2 crashes after 1 s, no quorum is healthy, and the rest of the wait does not count.
 func (r *runner) checkProgress(ctx context.Context) {
 	c := r.cluster
-	for sleep(ctx, windowPause) == nil {
+	for wakeup.Sleep(ctx, windowPause) {
 		onNormalLinks, onLosslessLinks := c.measureWindow(ctx)
 		if !onLosslessLinks.sawQuorum() { // no quorum was healthy, so the window proves nothing
 			continue

@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
@@ -310,6 +311,6 @@ func (r *runner) recordDigests(ctx context.Context) {
 			}
 			return
 		}
-		_ = sleep(ctx, digestPause)
+		wakeup.Sleep(ctx, digestPause)
 	}
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
@@ -147,7 +148,7 @@ func (s *scenario) countLeaderChanges() (stop func() int) {
 				}
 				led[i] = leads
 			}
-			_ = sleep(ctx, 10*time.Millisecond)
+			wakeup.Sleep(ctx, 10*time.Millisecond)
 		}
 		count <- leaders - 1 // the first leader is no change
 	}()

@@ -5,6 +5,8 @@ import (
 	"sync"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
 // maxInstallations is how often in a row a peer must install one snapshot for replication to count as stuck
@@ -28,7 +30,7 @@ func (t *transport) checkSnapshotLoop(
 		m.cluster.recordEvent(m, eventSnapshotLoop,
 			fmt.Sprintf("%s installed its snapshot at index %d %d times in a row",
 				id, args.LastLogIndex, maxInstallations))
-		_ = sleep(t.proc.ctx, recoveryTimeout) // the run has failed anyway, so slow the loop down to save CPU time
+		wakeup.Sleep(t.proc.ctx, recoveryTimeout) // the run has failed anyway, so slow the loop down to save CPU time
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -36,7 +37,7 @@ func Administer(ctx context.Context, o AdministerOptions) {
 	a := invoker{now: o.Now, timeout: administerTimeout, sink: o.Sink}
 	retirements := []history.Kind{history.Retire, history.RetireWithFloor}
 	evictions := []history.Kind{history.Evict, history.EvictNow}
-	for sleep(ctx, around(random, administerPause)) {
+	for wakeup.Sleep(ctx, around(random, administerPause)) {
 		key := oneOf(random, o.Keys...)
 		to := oneOf(random, o.Endpoints...)
 		variant := random.IntN(2)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -69,12 +70,12 @@ func Canary(ctx context.Context, o CanaryOptions) {
 		start(func(ctx context.Context, c *client.Client) error {
 			// Stagger the owners over a third of the TTL, so that they renew at different times.
 			stagger := o.TTL / 3
-			sleep(ctx, stagger*time.Duration(i)/canaryOwners)
+			wakeup.Sleep(ctx, stagger*time.Duration(i)/canaryOwners)
 			return o.own(ctx, c, fmt.Sprint(o.Prefix, "owner", i+1))
 		})
 	}
 
-	sleep(ctx, o.Length)
+	wakeup.Sleep(ctx, o.Length)
 	stop()
 	o.record(history.CanaryFinished, "")
 	all.Wait()
@@ -107,7 +108,7 @@ func (o CanaryOptions) own(ctx context.Context, c *client.Client, key string) er
 
 // write acquires new keys until that fails.
 func (o CanaryOptions) write(ctx context.Context, c *client.Client) error {
-	for n := 1; sleep(ctx, canaryPause); n++ {
+	for n := 1; wakeup.Sleep(ctx, canaryPause); n++ {
 		timed, cancel := context.WithTimeout(ctx, o.TTL/2)
 		_, err := c.Acquire(timed, lease.AcquireRequest{
 			Key:   fmt.Sprint(o.Prefix, "write", n),
@@ -136,7 +137,7 @@ func (o CanaryOptions) watchTerm(ctx context.Context, c *client.Client) error {
 				o.record(history.CanaryElection, fmt.Sprint("term ", term))
 			}
 		}
-		sleep(ctx, canaryPause)
+		wakeup.Sleep(ctx, canaryPause)
 	}
 	return ctx.Err()
 }

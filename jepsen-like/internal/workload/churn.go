@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -39,7 +40,7 @@ func Churn(ctx context.Context, o ChurnOptions) {
 	random := rand.New(rand.NewPCG(o.Seed, churnStream))
 	a := invoker{now: o.Now, timeout: defaultTimeout, sink: o.Sink}
 	var keys []string
-	for round := 1; sleep(ctx, around(random, churnPause)); round++ {
+	for round := 1; wakeup.Sleep(ctx, around(random, churnPause)); round++ {
 		var calls sync.WaitGroup
 
 		// Each retirer takes about two thirds of the previous round's keys.

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
 
@@ -85,7 +86,7 @@ type knowledge struct {
 func (c *caller) loop(ctx context.Context) {
 	for {
 		d := c.draw()
-		if !sleep(ctx, d.pause) {
+		if !wakeup.Sleep(ctx, d.pause) {
 			return
 		}
 		op, to := c.next(d)
@@ -112,17 +113,5 @@ func (c *caller) learn(op history.Op) {
 		c.held = op.Key
 	case op.Key == c.held && (released || op.Outcome == history.Lost):
 		c.held = ""
-	}
-}
-
-// sleep returns true after d, or false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return ctx.Err() == nil
-	case <-ctx.Done():
-		return false
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -74,7 +75,7 @@ func electOnce(ctx context.Context, random *rand.Rand, o HoldOptions, keys []str
 		all.Go(func() { failures[i] = c.loop(running) })
 	}
 
-	sleep(ctx, around(random, electLifetime))
+	wakeup.Sleep(ctx, around(random, electLifetime))
 
 	// The shortest remaining time must be at most the TTL, and positive exactly if some lease is held.
 	m := h.Metrics()
@@ -113,7 +114,7 @@ func (c *candidate) loop(ctx context.Context) error {
 	for c.resourceErr == nil && ctx.Err() == nil {
 		err := c.contend(ctx)
 		c.log.Info("contended", "error", err)
-		sleep(ctx, around(c.random, 300*time.Millisecond))
+		wakeup.Sleep(ctx, around(c.random, 300*time.Millisecond))
 	}
 	return c.resourceErr
 }

@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -69,7 +70,7 @@ func Hold(ctx context.Context, o HoldOptions) error {
 		if err := t.run(ctx); err != nil {
 			return err
 		}
-		if !sleep(ctx, time.Duration(random.IntN(400))*time.Millisecond) {
+		if !wakeup.Sleep(ctx, time.Duration(random.IntN(400))*time.Millisecond) {
 			break
 		}
 	}

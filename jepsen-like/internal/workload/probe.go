@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -74,7 +75,7 @@ func (o ProbeOptions) probe(ctx context.Context, to Endpoint) {
 			o.Sink.AddRecovery(history.Recovery{Node: to.Node, Healed: o.Healed, Served: neverServed})
 			return
 		}
-		if !sleep(ctx, probePause) {
+		if !wakeup.Sleep(ctx, probePause) {
 			return
 		}
 	}

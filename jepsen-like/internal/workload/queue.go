@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -30,7 +31,7 @@ func Queue(ctx context.Context, o QueueOptions) {
 	for i := range queueWaiters {
 		random := rand.New(rand.NewPCG(o.Seed, queueStream+uint64(i)))
 		all.Go(func() {
-			for sleep(ctx, around(random, 500*time.Millisecond)) {
+			for wakeup.Sleep(ctx, around(random, 500*time.Millisecond)) {
 				o.waitOnce(ctx, random, waiterName(i))
 			}
 		})
@@ -61,7 +62,7 @@ func (o QueueOptions) waitOnce(ctx context.Context, random *rand.Rand, owner str
 	granted := o.Now()
 	// List the queue, only to exercise that call.
 	_, _ = o.Client.Waiters(ctx, lease.WaitersRequest{Key: o.Key, PageSize: random.IntN(queueWaiters)})
-	sleep(ctx, around(random, ttl/8))
+	wakeup.Sleep(ctx, around(random, ttl/8))
 
 	// Report the time from the grant until now as held, but no more than is certain. The lease began after the
 	// call, so even on a fast cluster clock, it lasts for half its TTL from then.

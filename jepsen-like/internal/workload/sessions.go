@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -64,7 +65,7 @@ func holdManyOnce(ctx context.Context, random *rand.Rand, o HoldOptions, keys []
 		all.Go(func() { failures[i] = k.loop(running) })
 	}
 
-	sleep(ctx, around(random, 5*o.TTL))
+	wakeup.Sleep(ctx, around(random, 5*o.TTL))
 	h.Close()
 	stop()
 	all.Wait()
@@ -82,7 +83,7 @@ func renewExpiredSession(ctx context.Context, o HoldOptions, session lease.Sessi
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*o.TTL)
 	defer cancel()
-	if !sleep(ctx, o.TTL) {
+	if !wakeup.Sleep(ctx, o.TTL) {
 		return
 	}
 	_, _ = o.Store.RenewSession(ctx, lease.RenewSessionRequest{Session: session, Owner: o.Name})
@@ -98,7 +99,7 @@ type sessionKey struct {
 }
 
 func (k *sessionKey) loop(ctx context.Context) error {
-	for sleep(ctx, around(k.random, k.TTL/4)) {
+	for wakeup.Sleep(ctx, around(k.random, k.TTL/4)) {
 		if err := k.hold(ctx); err != nil {
 			return err
 		}
@@ -144,7 +145,7 @@ func (k *sessionKey) checkDetached(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, k.TTL)
 	defer cancel()
 	since := time.Now()
-	for sleep(ctx, k.TTL/10) {
+	for wakeup.Sleep(ctx, k.TTL/10) {
 		session := k.store.sessionRenewedAfter(since)
 		if session == noSession {
 			continue

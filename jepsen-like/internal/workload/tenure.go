@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -103,7 +104,7 @@ func (t *tenure) work(ctx context.Context) error {
 			t.willForget = false
 			_ = t.lease.Forget(ctx) // the stored history shows the result
 		}
-		sleep(ctx, sampleEvery)
+		wakeup.Sleep(ctx, sampleEvery)
 	}
 }
 
@@ -198,7 +199,7 @@ func (t *tenure) writeLate(ctx context.Context) error {
 	if !t.ending.writesLate {
 		return nil
 	}
-	if !sleep(ctx, t.lateWriteDelay) {
+	if !wakeup.Sleep(ctx, t.lateWriteDelay) {
 		return nil
 	}
 	return t.writeUnchecked()

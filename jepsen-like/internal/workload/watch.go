@@ -153,7 +153,7 @@ func (w *watcher) loop(ctx, untilRestart context.Context) {
 			// Pick any endpoint but the current one.
 			current = (current + 1 + w.random.IntN(len(w.endpoints)-1)) % len(w.endpoints)
 		}
-		if !sleep(ctx, watchPause) {
+		if !wakeup.Sleep(ctx, watchPause) {
 			return
 		}
 	}

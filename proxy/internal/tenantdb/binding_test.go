@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -144,7 +145,7 @@ type stalledManifest struct {
 }
 
 func (s stalledManifest) Get(ctx context.Context, name string, part objects.Range) ([]byte, error) {
-	if name == objects.Manifest && !await(ctx, s.resume) {
+	if name == objects.Manifest && !wakeup.Await(ctx, s.resume) {
 		return nil, context.Cause(ctx)
 	}
 	return s.Store.Get(ctx, name, part)

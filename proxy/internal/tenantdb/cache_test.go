@@ -15,6 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
 
@@ -206,7 +207,7 @@ func (s *countingStore) Get(ctx context.Context, name string, part objects.Range
 	if strings.Contains(name, pages) {
 		s.add(part.Length)
 		defer s.add(-part.Length)
-		await(ctx, s.full)
+		wakeup.Await(ctx, s.full)
 	}
 	return s.Store.Get(ctx, name, part)
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
 
@@ -64,7 +65,7 @@ func TestErasureKeepsTheIndexEntryOfTheNextOwner(t *testing.T) {
 			case deleting <- struct{}{}:
 			default:
 			}
-			await(t.Context(), written)
+			wakeup.Await(t.Context(), written)
 		}
 		return store.Store.Delete(t.Context(), names)
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
 
@@ -193,7 +194,7 @@ func (s *gappyStore) Get(ctx context.Context, name string, part objects.Range) (
 			close(s.missed)
 		})
 	}
-	if err != nil || !await(ctx, s.missed) {
+	if err != nil || !wakeup.Await(ctx, s.missed) {
 		return nil, cmp.Or(err, ctx.Err())
 	}
 	return s.Store.Get(ctx, name, part)

@@ -1,19 +1,5 @@
 package proxy
 
-import (
-	"context"
-)
-
-// await waits to receive from c. It returns false if ctx ends first.
-func await[T any](ctx context.Context, c <-chan T) bool {
-	select {
-	case <-c:
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
-
 // semaphore has as many slots as its capacity. To acquire one in a select statement, send to it.
 type semaphore chan struct{}
 
