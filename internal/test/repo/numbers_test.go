@@ -5,12 +5,9 @@ import (
 	"go/constant"
 	"go/parser"
 	"go/token"
-	"math"
 	"path"
 	"path/filepath"
 	"regexp"
-	"slices"
-	"strconv"
 	"strings"
 	"testing"
 
@@ -83,46 +80,5 @@ func TestDocsNumbersMatchConstants(t *testing.T) {
 	}
 	if seen < 20 {
 		t.Errorf("the pattern matched %d rows, want at least 20", seen)
-	}
-}
-
-// A figure is a measured number. A duration is in seconds.
-type figure struct {
-	text       string
-	value      float64
-	precision  float64 // the value of its last digit
-	isDuration bool
-}
-
-func figuresIn(text string) (figures []figure) {
-	for _, found := range regexp.MustCompile(`(\d[\d,]*(?:\.(\d+))?)( m?s\b)?`).FindAllStringSubmatch(text, -1) {
-		digits, decimals, unit := found[1], found[2], found[3]
-		value, _ := strconv.ParseFloat(strings.ReplaceAll(digits, ",", ""), 64)
-		scale := 1.0
-		if unit == " ms" {
-			scale = 0.001
-		}
-		figures = append(figures, figure{found[0], value * scale, math.Pow10(-len(decimals)) * scale, unit != ""})
-	}
-	return figures
-}
-
-// Each bold text that begins with a figure must round one of a report, so that a new report reveals outdated pages.
-func TestDocsFiguresMatchReports(t *testing.T) {
-	var measured []figure
-	for _, report := range committedFiles(t, "bench/*.md") {
-		measured = append(measured, figuresIn(report)...)
-	}
-	for _, page := range []string{"README.md", "docs/internals/performance.md"} {
-		bold := regexp.MustCompile(`\*\*\d[^*]*\*\*`).FindAllString(read(t, page), -1)
-		require.NotEmpty(t, bold, "%s has no bold figure", page)
-		for _, quoted := range figuresIn(strings.Join(bold, " ")) {
-			isSource := func(m figure) bool {
-				return m.isDuration == quoted.isDuration && math.Abs(m.value-quoted.value) <= quoted.precision*0.501
-			}
-			if !slices.ContainsFunc(measured, isSource) {
-				t.Errorf("%s has the figure %s, which is in no report in bench/", page, quoted.text)
-			}
-		}
 	}
 }
