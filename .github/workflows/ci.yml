@@ -21,8 +21,8 @@ jobs:
         # The steps of .ci/run, split into parallel jobs.
         targets:
           - verify verify-api spec
-          - test test-race test-slow
-          - test-modules test-flood
+          - test-plain test-race test-slow
+          - test test-modules test-flood
     runs-on: ubuntu-latest
     timeout-minutes: 45
     container:
