@@ -16,6 +16,7 @@ import (
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/internal/test/randomtest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -80,6 +81,7 @@ func TestAcquireGeneratesUniqueRequestIDs(t *testing.T) {
 // The response to a grant is lost, and the lease expires before the retry, which therefore gets LEASE_LOST. The client
 // starts over with a new request ID, unless the caller chose the ID.
 func TestAcquireUsesNewRequestIDAfterGrantExpired(t *testing.T) {
+	checkIDs := randomtest.Predict(t)
 	nodes, clock := startCluster(t, 1)
 	c := dial(t, nodes...)
 	loseResponses(nodes[0], 1, func() { clock.Advance(2 * time.Second) })
@@ -89,6 +91,7 @@ func TestAcquireUsesNewRequestIDAfterGrantExpired(t *testing.T) {
 	if ids := nodes[0].ids; len(ids) != 3 || ids[1] != ids[0] || ids[2] == ids[0] {
 		t.Errorf("request IDs = %q, want one ID twice and then a new one", ids)
 	}
+	checkIDs(2, nodes[0].ids)
 
 	own := lease.AcquireRequest{Key: "k2", Owner: "o", TTL: time.Second, RequestID: "mine"}
 	loseResponses(nodes[0], 1, func() { clock.Advance(2 * time.Second) })

@@ -10,6 +10,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/internal/test/randomtest"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -98,6 +99,7 @@ func wantEarlyPoll(t *testing.T, client *client.Client, store lease.Store, pollA
 // Here the short poll fails that way while the first long poll hangs. The wait must poll with a new ID immediately,
 // without waiting for the long poll.
 func TestWaitSwitchesRequestIDPromptly(t *testing.T) {
+	checkIDs := randomtest.Predict(t)
 	node, store := liveNode(t)
 	firstLongPollArrived := make(chan struct{})
 	secondLongPollArrived := make(chan struct{})
@@ -126,6 +128,7 @@ func TestWaitSwitchesRequestIDPromptly(t *testing.T) {
 		if ids := node.ids; len(ids) < 3 || ids[0] != ids[1] || ids[2] == ids[0] {
 			t.Errorf("request IDs = %q, want one ID twice and then a new one", ids)
 		}
+		checkIDs(2, node.ids)
 	})
 }
 
