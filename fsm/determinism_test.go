@@ -29,7 +29,8 @@ import (
 // snapshot once on the way. Their responses and states must be the same.
 func TestStateIsIndependentOfBatchingAndSnapshots(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		logs, _ := drawLog(rt)
+		s := drawScale(rt)
+		logs, _ := s.drawLog(rt)
 		one := newMachine(t)
 		other := newMachine(t)
 		var want, got []any
@@ -53,16 +54,17 @@ func TestStateIsIndependentOfBatchingAndSnapshots(t *testing.T) {
 		if !reflect.DeepEqual(got, want) {
 			rt.Fatalf("ApplyBatch() responses = %v, want %v", got, want)
 		}
-		compareMachines(rt, one, other)
+		s.compareMachines(rt, one, other)
 	})
 }
 
 // compareMachines fails unless both machines have the same snapshot, histories and digests.
-func compareMachines(t *rapid.T, one, other *machine) {
+func (s scale) compareMachines(t *rapid.T, one, other *machine) {
 	if !bytes.Equal(one.snapshot(), other.snapshot()) {
 		t.Fatal("the snapshots differ")
 	}
 	for _, key := range []string{"", "a", "a/", "b", "c"} {
+		key = s.name(key, lease.MaxKeyBytes)
 		if got, want := other.history(key, 2), one.history(key, 1000); !reflect.DeepEqual(got, want) {
 			t.Fatalf("history of %q: got %v, want %v", key, got, want)
 		}

@@ -118,19 +118,29 @@ func (w *model) detach(k *modelKey) {
 	k.Session = 0
 }
 
+func (w *model) isFree(key string) bool { return !w.held(w.keys[key]) }
+
 // aim helps to generate a log, in which few purely random mutations would succeed. Four times out of five, it rewrites
 // m to name a live session, and an existing key at its current epoch. It then always applies m to w, so that the next
 // mutation is aimed at the resulting state.
 func (w *model) aim(t *rapid.T, m *protocol.Mutation) {
 	if rapid.IntRange(0, 4).Draw(t, "aim") < 4 {
 		if live := w.live(); len(live) > 0 && m.Session != 0 {
-			m.Session = live[int(m.Session)%len(live)].ID
+			s := live[int(m.Session)%len(live)]
+			m.Session = s.ID
+			if rapid.Bool().Draw(t, "as its owner") {
+				m.Owner, m.Identity = s.Owner, s.Identity
+			}
 		}
 		keys := slices.Sorted(maps.Keys(w.keys))
+		if held := slices.DeleteFunc(slices.Clone(keys), w.isFree); len(held) > 0 && rapid.Bool().Draw(t, "held") {
+			keys = held
+		}
 		needGrant := []lease.Op{lease.OpRenew, lease.OpRelease, lease.OpForget, lease.OpEvict, protocol.OpDetach}
 		if slices.Contains(needGrant, m.Op) && len(keys) > 0 {
 			m.Key = rapid.SampledFrom(keys).Draw(t, "granted key")
-			m.Epoch = w.keys[m.Key].Epoch
+			// A miss is by so much that a narrow or inexact comparison would take it for a hit.
+			m.Epoch = w.keys[m.Key].Epoch + rapid.SampledFrom([]uint64{0, 0, 0, 0, 0, 1 << 32, 1}).Draw(t, "miss")
 		}
 	}
 

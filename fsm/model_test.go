@@ -2,8 +2,10 @@ package fsm_test
 
 import (
 	"errors"
+	"fmt"
 	"reflect"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -38,6 +40,7 @@ type modelKey struct {
 	lease.Record
 	first    uint64         // the epoch before the first grant
 	attempts []modelAttempt // one for each grant
+	released bool           // the latest grant was released, which can leave the key taken for a while
 }
 
 // modelAttempt identifies an acquire, so that its retries can be recognized.
@@ -88,7 +91,7 @@ func (w *model) decideAcquire(k *modelKey, m protocol.Mutation) (verdict string,
 	remembered := k.attempts[max(0, len(k.attempts)-int(modelSettings.HistoryGrants)):] // still in the history
 	repeatsCurrentGrant := w.held(k) && k.attempts[len(k.attempts)-1] == attempt
 	switch {
-	case m.RequestID != "" && repeatsCurrentGrant && !k.Evicted:
+	case m.RequestID != "" && repeatsCurrentGrant && !k.Evicted && !k.released:
 		return "found", min(w.left(k), m.TTL)
 	case m.RequestID != "" && slices.Contains(remembered, attempt):
 		return "lost", w.left(k)
@@ -99,6 +102,7 @@ func (w *model) decideAcquire(k *modelKey, m protocol.Mutation) (verdict string,
 	default:
 		w.detach(k)
 		k.attempts = append(k.attempts, attempt)
+		k.released = false
 		k.Record = lease.Record{
 			Key:              m.Key,
 			Owner:            m.Owner,
@@ -117,7 +121,7 @@ func (w *model) decideRenew(k *modelKey, m protocol.Mutation) (verdict string, r
 	session := w.usable(m)
 	attaches := session != nil && k.Session != m.Session && w.hasCapacity(session)
 	switch {
-	case !k.ownedBy(m) || !w.held(k) || k.Evicted:
+	case !k.ownedBy(m) || !w.held(k) || k.Evicted || k.released:
 		return "lost", w.left(k)
 	case attaches:
 		w.detach(k)
@@ -137,10 +141,11 @@ func (w *model) decideRelease(k *modelKey, m protocol.Mutation) (verdict string,
 	switch {
 	case !k.ownedBy(m):
 		return "lost", w.left(k)
-	case w.held(k):
+	case w.held(k) && (m.Keep == 0 || !k.released):
 		w.detach(k)
-		k.LeaseUntil = w.now
-		return "done", 0
+		k.LeaseUntil = min(k.LeaseUntil, w.now.Add(m.Keep))
+		k.released = true
+		return "done", w.left(k)
 	default:
 		return "found", w.left(k)
 	}
@@ -149,7 +154,7 @@ func (w *model) decideRelease(k *modelKey, m protocol.Mutation) (verdict string,
 // decideForget declares that all state written up to the current epoch is erased.
 func (w *model) decideForget(k *modelKey, m protocol.Mutation) (verdict string, remaining time.Duration) {
 	switch {
-	case !k.ownedBy(m) || !w.held(k):
+	case !k.ownedBy(m) || !w.held(k) || k.released:
 		return "lost", w.left(k)
 	case k.ForgottenAtEpoch < k.Epoch:
 		w.detach(k)
@@ -233,16 +238,43 @@ func verdictOf(o protocol.Outcome) (string, time.Duration) {
 	}
 }
 
+// scale is the magnitude of the values in a random log. The rules are the same at every scale.
+type scale struct {
+	unit time.Duration // of TTLs, which have up to 1,000 units, and of the clock's steps
+	base uint64        // epochs and session IDs begin above it
+	// long makes names as long as they may be, so that they differ only at the end, and adds long entries.
+	long bool
+}
+
+// scales cross the limits of TTLs, and those of narrower types.
+func scales() (all []scale) {
+	for _, unit := range []time.Duration{time.Millisecond, 100 * time.Millisecond, lease.MaxTTL / 1000} {
+		for _, base := range []uint64{0, 1<<32 - 2, 1<<53 - 2} {
+			all = append(all, scale{unit: unit, base: base, long: len(all)%2 == 1})
+		}
+	}
+	return all
+}
+
+func drawScale(t *rapid.T) scale { return rapid.SampledFrom(scales()).Draw(t, "scale") }
+
+func (s scale) name(name string, maxBytes int) string {
+	if !s.long || name == "" {
+		return name
+	}
+	return strings.Repeat("_", maxBytes-len(name)) + name
+}
+
 // drawMutation returns a random mutation. It draws from few values, so that mutations collide. A value that is
 // listed twice is more likely.
-func drawMutation(t *rapid.T) protocol.Mutation {
+func (s scale) drawMutation(t *rapid.T) protocol.Mutation {
 	m := protocol.Mutation{
 		Op: rapid.SampledFrom([]lease.Op{
 			lease.OpRenew, lease.OpAcquire, protocol.OpOpenSession, protocol.OpRenewSession, lease.OpRenew,
 			lease.OpRelease, lease.OpForget, lease.OpEvict, lease.OpRetire, protocol.OpDetach,
 		}).Draw(t, "op"),
-		Key:   rapid.SampledFrom([]string{"a", "a/", "b", "c"}).Draw(t, "key"),
-		Owner: rapid.SampledFrom([]string{"x", "x", "y"}).Draw(t, "owner"),
+		Key:   s.name(rapid.SampledFrom([]string{"a", "a/", "b", "c"}).Draw(t, "key"), lease.MaxKeyBytes),
+		Owner: s.name(rapid.SampledFrom([]string{"x", "x", "y"}).Draw(t, "owner"), lease.MaxOwnerBytes),
 	}
 	m.Identity = rapid.SampledFrom([]string{"i", "i", "i", ""}).Draw(t, "identity")
 	if m.Op == lease.OpRenew || m.Op == protocol.OpDetach || m.Op == protocol.OpRenewSession {
@@ -257,6 +289,8 @@ func drawMutation(t *rapid.T) protocol.Mutation {
 		m.SessionQuota = rapid.Uint64Range(0, 2).Draw(t, "quota")
 	case protocol.OpRenewSession:
 		m.Acknowledged = rapid.Uint64Range(0, 3).Draw(t, "acknowledged")
+	case lease.OpRelease:
+		m.Keep = rapid.SampledFrom([]time.Duration{0, 1000, 0, 300}).Draw(t, "keep") * s.unit
 	case lease.OpEvict:
 		m.Epoch = rapid.Uint64Range(0, 4).Draw(t, "epoch")
 		m.Mode = rapid.SampledFrom([]lease.Mode{lease.EvictAtEnd, lease.EvictNow}).Draw(t, "mode")
@@ -269,6 +303,7 @@ func drawMutation(t *rapid.T) protocol.Mutation {
 	}
 	if m.Op == lease.OpAcquire {
 		m.RequestID = rapid.SampledFrom([]string{"", "r1", "r2", "r3"}).Draw(t, "request id")
+		m.RequestID = s.name(m.RequestID, lease.MaxRequestIDBytes)
 		m.Attributes = rapid.SampledFrom([]map[string]string{
 			nil, nil, {lease.PermanentAttribute: "1"}, {lease.PermanentAttribute: ""},
 		}).Draw(t, "attributes")
@@ -276,7 +311,8 @@ func drawMutation(t *rapid.T) protocol.Mutation {
 		m.Epoch = rapid.Uint64Range(0, 4).Draw(t, "epoch")
 	}
 	if m.Op == lease.OpAcquire || m.Op == lease.OpRenew || m.Op == protocol.OpOpenSession {
-		m.TTL = rapid.SampledFrom([]time.Duration{500, 1000, 100, 99}).Draw(t, "ttl") * time.Millisecond // 99 is too short
+		// 99 is too short in the smallest unit, and 1001 is too long in the largest.
+		m.TTL = rapid.SampledFrom([]time.Duration{500, 1000, 100, 99, 1001}).Draw(t, "ttl") * s.unit
 	}
 	return m
 }
@@ -285,12 +321,16 @@ func drawMutation(t *rapid.T) protocol.Mutation {
 // mutations of each batch, by log index. That map omits "stale" batches: those stamped with an earlier term, which the
 // FSM must reject whole.
 func drawLog(t *rapid.T) ([]*raft.Log, map[uint64][]protocol.Mutation) {
+	return scale{unit: drawScale(t).unit}.drawLog(t)
+}
+
+func (s scale) drawLog(t *rapid.T) ([]*raft.Log, map[uint64][]protocol.Mutation) {
 	var logs []*raft.Log
 	batches := map[uint64][]protocol.Mutation{}
 	index := uint64(0)
 	term := uint64(0)
 	since := time.Duration(0) // the leader's clock, from the start
-	w := &model{keys: map[string]*modelKey{}}
+	w := &model{base: s.base, keys: map[string]*modelKey{}}
 	add := func(kind raft.LogType, data []byte) {
 		index++
 		if kind == raft.LogCommand {
@@ -298,20 +338,23 @@ func drawLog(t *rapid.T) ([]*raft.Log, map[uint64][]protocol.Mutation) {
 		}
 		logs = append(logs, &raft.Log{Index: index, Term: term, Type: kind, Data: data})
 	}
-	// Each entry draws a number from 0 to 19. These four are special, and the others mean an ordinary batch.
+	pace := rapid.SampledFrom([]time.Duration{1, 10}).Draw(t, "pace") // at 10, a lease lasts for many entries
+	// Each entry draws a number from 0 to 19. These five are special, and the others mean an ordinary batch.
 	const (
 		newTerm = iota
 		configuration
 		batchAfterGap
 		staleBatch
+		longBatch
 	)
 	for range rapid.IntRange(8, 40).Draw(t, "entries") {
 		entryKind := 19 - rapid.IntRange(0, 19).Draw(t, "kind") // rapid favors low numbers
 		if entryKind == newTerm || term == 0 {
 			term++
 			add(raft.LogCommand, fsm.EncodeOpening(fsm.Opening{
-				Wall:     startTime.Add(time.Duration(index) * time.Hour),
-				Settings: modelSettings,
+				Wall:       startTime.Add(time.Duration(index) * time.Hour),
+				Settings:   modelSettings,
+				EpochFloor: s.base,
 			}))
 			continue
 		}
@@ -324,10 +367,10 @@ func drawLog(t *rapid.T) ([]*raft.Log, map[uint64][]protocol.Mutation) {
 		}
 		// The leader's reading sometimes steps back, which the cluster clock must not follow. The wall time runs in the
 		// opposite direction, and must affect no outcome.
-		since += time.Duration(rapid.IntRange(-300, 900).Draw(t, "step")) * time.Millisecond
+		since += time.Duration(rapid.IntRange(-300, 900).Draw(t, "step")) * s.unit / pace
 		since = max(since, 0)
 		stamp := fsm.Stamp{Reading: instant(since), Term: term, Wall: startTime.Add(-since)}
-		mutations := rapid.SliceOfN(rapid.Custom(drawMutation), 0, 5).Draw(t, "mutations")
+		mutations := rapid.SliceOfN(rapid.Custom(s.drawMutation), 0, 5).Draw(t, "mutations")
 		if entryKind == staleBatch {
 			stamp.Term--
 		} else {
@@ -335,6 +378,9 @@ func drawLog(t *rapid.T) ([]*raft.Log, map[uint64][]protocol.Mutation) {
 			for i := range mutations {
 				// Make the mutation likely to succeed, by pointing it at a lease that exists by now.
 				w.aim(t, &mutations[i])
+			}
+			if entryKind == longBatch && s.long { // their positions in the entry exceed a byte
+				mutations = append(slices.Repeat([]protocol.Mutation{release("absent", "x", 1)}, 254), mutations...)
 			}
 			batches[index+1] = mutations
 		}
@@ -344,12 +390,18 @@ func drawLog(t *rapid.T) ([]*raft.Log, map[uint64][]protocol.Mutation) {
 }
 
 func TestApplyMatchesModel(t *testing.T) {
+	for _, s := range scales() {
+		t.Run(fmt.Sprint(s.unit, ",", s.base), s.testApply)
+	}
+}
+
+func (s scale) testApply(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		logs, batches := drawLog(rt)
+		logs, batches := s.drawLog(rt)
 		limits := fsm.DefaultLimits()
 		limits.BufferRecords = rapid.IntRange(1, 20).Draw(rt, "buffer")
 		m := newMachineWith(t, fsm.Config{Limits: limits})
-		w := &model{now: instant(0), keys: map[string]*modelKey{}}
+		w := &model{now: instant(0), base: s.base, keys: map[string]*modelKey{}}
 		for _, log := range logs {
 			response := m.Apply(log)
 			mutations, ok := batches[log.Index]
@@ -393,6 +445,7 @@ func TestEverySequenceInOneEntryMatchesModel(t *testing.T) {
 			{Op: protocol.OpDetach, Key: "k", Owner: "x", Session: id},
 			renew("k", "x", epoch, 2*time.Second),
 			release("k", "x", epoch),
+			{Op: lease.OpRelease, Key: "k", Owner: "x", Epoch: epoch, Keep: lease.MaxTTL},
 			forget("k", "x", epoch),
 			evict("k", epoch, lease.EvictAtEnd, ""),
 			evict("k", epoch, lease.EvictNow, ""),
