@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder/internal/core"
+	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -65,11 +66,29 @@ type call struct {
 	fail    func(error)             // gives the core an error instead
 }
 
+// newWorld has pages of one key, so that even small tests need several.
 func newWorld(t *testing.T, seed uint64) *world {
+	return scale{ttl: ttl, margin: margin, pageSize: 1}.newWorld(t, seed)
+}
+
+// scaleOf returns the scale of a random run.
+func scaleOf(seed uint64) scale {
+	random := rand.New(rand.NewPCG(seed, 2))
+	s := scale{
+		ttl:      []time.Duration{lease.MinTTL, time.Second, ttl, time.Hour, lease.MaxTTL}[random.IntN(5)],
+		base:     []uint64{0, 1<<32 - 3, 1<<53 - 3, lease.MaxEpoch - 1000}[random.IntN(4)],
+		pageSize: []uint64{1, 1, 2, protocol.MaxDetachedKeys}[random.IntN(4)],
+	}
+	s.margin = s.ttl / []time.Duration{5, 5, 100, 3}[random.IntN(4)]
+	return s
+}
+
+func (s scale) newWorld(t *testing.T, seed uint64) *world {
 	w := &world{t: t, seed: seed, random: rand.New(rand.NewPCG(seed, 1)), seen: map[string]int{}}
+	w.scale = s
 	w.core = core.New(core.Config{
 		Owner:  owner,
-		Timing: core.Timing{TTL: ttl, Margin: margin},
+		Timing: core.Timing{TTL: s.ttl, Margin: s.margin},
 		Seed:   seed,
 		Emit:   w.publish,
 	})
@@ -117,7 +136,7 @@ func (w *world) checkSafety(l *held) {
 	// The cluster keeps the lease for at least a margin after the holder's deadline. If another client has released
 	// it, which the holder cannot foresee, the expiry from before that release counts (grace).
 	expiry := max(l.grant.end(), l.grant.grace)
-	w.require(deadline+margin <= expiry, "DeadlineIsCovered", l)
+	w.require(deadline+w.margin <= expiry, "DeadlineIsCovered", l)
 
 	// The deadline never moves back, and the lease does not end without a reason.
 	w.require(deadline >= l.deadline && l.view.Phase.Active(), "Undisturbed", l)
@@ -138,6 +157,15 @@ func (w *world) pause(d time.Duration) {
 // injectFault returns true one time in ten while w.faulty is set.
 func (w *world) injectFault() bool { return w.faulty && w.random.IntN(10) == 0 }
 
+// granted returns how much of a requested TTL the cluster grants. Only the remaining time in a response is guaranteed:
+// for example, the retry of an acquire gets what is left of the earlier grant.
+func (w *world) granted(ttl time.Duration) time.Duration {
+	if w.injectFault() {
+		return ttl / 2
+	}
+	return ttl
+}
+
 // sentAt returns the SentAt of a response to a request that was sent at began. It is at random correct, missing (0),
 // or far in the future. The core must be safe with all three.
 func (w *world) sentAt(began time.Duration) time.Duration {
@@ -154,12 +182,12 @@ func (w *world) start(c *call) {
 // acquire starts an acquire of key. If the core accepts the grant, the lease is added to w.leases.
 func (w *world) acquire(key string) {
 	began := w.now
+	ttl := w.ttl
+	if w.injectFault() { // as with WithAtLeast, the grant is longer than its renewals
+		ttl = min(2*ttl, lease.MaxTTL)
+	}
 	apply := func() (deliver func()) {
-		remaining := ttl
-		if w.injectFault() { // like the retry of an acquire that was granted earlier
-			remaining /= 2
-		}
-		g := w.cluster.acquire(key, remaining)
+		g := w.cluster.acquire(key, w.granted(ttl))
 		if g == nil { // the key is held
 			return func() {}
 		}
@@ -186,7 +214,7 @@ func (w *world) send() {
 	if due.Open != nil {
 		fail := func(err error) { w.core.Opened(due.Open, lease.SessionResult{}, err) }
 		apply := func() (deliver func()) {
-			result := w.open()
+			result := w.open(w.granted(w.ttl))
 			return func() { w.core.Opened(due.Open, result, nil) }
 		}
 		w.start(&call{name: "open", apply: apply, fail: fail})
@@ -207,12 +235,15 @@ func (w *world) sendSession(r *core.SessionRenewal) {
 	name := fmt.Sprintf("#%d renew session %d", len(w.sent), r.Request.Session)
 	apply := func() (deliver func()) {
 		if w.injectFault() { // a response for another session
-			return func() { _ = w.core.SessionRenewed(r, lease.SessionResult{Remaining: ttl}, nil) }
+			return func() { _ = w.core.SessionRenewed(r, lease.SessionResult{Remaining: w.ttl}, nil) }
 		}
-		result, err := w.renewSession(r.Request)
+		result, err := w.renewSession(r.Request, w.granted(w.ttl))
 		result.SentAt = w.sentAt(began)
-		if result.Detachments > result.Acknowledged+1 { // the model lists only one detachment per response
+		if result.Detachments > result.Acknowledged+w.pageSize {
 			w.seen["several pages"]++
+		}
+		if len(result.Detached) == protocol.MaxDetachedKeys {
+			w.seen["longest page"]++
 		}
 		return func() {
 			coreErr := w.core.SessionRenewed(r, result, err)
@@ -240,9 +271,11 @@ func (w *world) sendBatch(batch []core.Renewal) {
 			if w.injectFault() {
 				req.Session = 0 // the cluster declines to attach the lease
 			}
-			if w.injectFault() { // a success without a record, like a response for another lease
-				outcomes[i].Result.Remaining = ttl
+			if w.injectFault() { // a success for another lease
+				others := []lease.Record{{Epoch: req.Epoch}, {Owner: owner, Epoch: req.Epoch + 1}, {Owner: owner, Epoch: req.Epoch + 1<<32}}
+				outcomes[i].Result = lease.Result{Record: others[w.random.IntN(len(others))], Remaining: w.ttl}
 			} else {
+				req.TTL = w.granted(req.TTL)
 				outcomes[i] = w.renew(req)
 			}
 			outcomes[i].Result.SentAt = w.sentAt(began)
@@ -297,9 +330,9 @@ func (w *world) randomEvent() {
 	case n < 65:
 		w.step("wake", w.send)
 	case n < 82: // a short pause
-		w.pause(time.Duration(w.random.IntN(8)) * ttl / 40)
+		w.pause(time.Duration(w.random.IntN(8)) * w.ttl / 40)
 	case n < 83: // a pause that can outlast the TTL
-		w.pause(time.Duration(w.random.IntN(12)) * ttl / 10)
+		w.pause(time.Duration(w.random.IntN(12)) * w.ttl / 10)
 	case n < 86: // an old request reaches the cluster again
 		c := w.sent[w.random.IntN(len(w.sent))]
 		w.step("duplicate "+c.name, func() { c.apply() })
@@ -331,13 +364,19 @@ func (w *world) disturb(l *held) {
 			l.stopped = true
 		})
 	case n < 5: // the key stays taken for 0, half or all of a TTL
-		keep := time.Duration(w.random.IntN(3)) * ttl / 2
+		keep := time.Duration(w.random.IntN(3)) * w.ttl / 2
 		w.step(fmt.Sprint("another client releases ", l.Key, " after ", keep), func() {
 			g.grace = max(g.grace, g.end())
 			w.release(g, keep)
 		})
 	case n < 6 && g.session != nil: // the cluster stops listing detachments that the core may not have seen
 		w.step("another client acknowledges", func() { g.session.acknowledged = uint64(len(g.session.detached)) })
+	case n < 7 && g.session != nil && w.pageSize == protocol.MaxDetachedKeys && w.injectFault():
+		w.step("detach about a page of other keys, and "+l.Key, func() {
+			others := protocol.MaxDetachedKeys - 2 + w.random.IntN(3)
+			g.session.detached = append(g.session.detached, make([]string, others)...)
+			g.detach()
+		})
 	default:
 		w.step("detach "+l.Key, g.detach)
 	}
@@ -348,7 +387,7 @@ func (w *world) attach(n int) {
 	for i := range n {
 		w.acquire(strconv.Itoa(i))
 	}
-	w.run(ttl)
+	w.run(w.ttl)
 }
 
 // Each seed runs up to 300 random events, which must all be safe. Three TTLs without faults follow. By then, every
@@ -357,7 +396,7 @@ func (w *world) attach(n int) {
 func TestCoreMatchesModel(t *testing.T) {
 	seen := map[string]int{}
 	for seed := range uint64(testsize.Pick(20_000, 3000)) {
-		w := newWorld(t, seed)
+		w := scaleOf(seed).newWorld(t, seed)
 		w.attach(3)
 		w.seen = seen
 		w.faulty = true
@@ -365,7 +404,7 @@ func TestCoreMatchesModel(t *testing.T) {
 			w.randomEvent()
 		}
 		w.faulty = false
-		w.run(3 * ttl)
+		w.run(3 * w.ttl)
 		for _, l := range w.leases {
 			if l.stopped {
 				w.require(l.grant.end() <= w.now, "NoOrphans", l)
@@ -376,7 +415,7 @@ func TestCoreMatchesModel(t *testing.T) {
 		}
 		require.Len(t, w.core.Leases(), w.core.Active(), "seed %d retains ended leases", seed)
 	}
-	for _, witness := range []string{"resumption", "carried release", "several pages", "gap", "survivor"} {
+	for _, witness := range []string{"resumption", "carried release", "several pages", "longest page", "gap", "survivor"} {
 		assert.Positive(t, seen[witness], witness)
 	}
 }

@@ -67,7 +67,7 @@ func TestSessionCarriesReleasesInConsecutiveBatches(t *testing.T) {
 		require.NotNil(t, r)
 		// Do not apply the releases. The response would report their keys as having left the session, which would also
 		// make the next renewal due. The waiting releases alone must cause that.
-		result, err := w.renewSession(lease.RenewSessionRequest{Session: r.Request.Session})
+		result, err := w.renewSession(lease.RenewSessionRequest{Session: r.Request.Session}, ttl)
 		require.NoError(t, w.core.SessionRenewed(r, result, err))
 		return len(r.Request.Releases)
 	}

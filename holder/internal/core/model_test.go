@@ -16,10 +16,22 @@ const (
 // follows docs/spec/session.pml, and shares the holder's clock. Epochs are unique across keys, so an epoch identifies
 // a grant.
 type cluster struct {
+	scale
 	now      time.Duration
-	grants   []*grant   // by epoch, from 1
-	sessions []*session // by ID, from 1
+	grants   []*grant   // by epoch, from base+1
+	sessions []*session // by ID, from base+1
 }
+
+// scale has the magnitudes of a test, on which safety must not depend.
+type scale struct {
+	ttl, margin time.Duration
+	base        uint64 // epochs and session IDs begin above it
+	pageSize    uint64 // how many detached keys a response lists
+}
+
+func (c *cluster) grantOf(epoch uint64) *grant { return c.grants[epoch-c.base-1] }
+
+func (c *cluster) sessionOf(id lease.SessionID) *session { return c.sessions[uint64(id)-c.base-1] }
 
 // grant is one lease as the cluster sees it.
 type grant struct {
@@ -79,20 +91,20 @@ func (c *cluster) acquire(key string, remaining time.Duration) *grant {
 			return nil
 		}
 	}
-	g := &grant{key: key, epoch: uint64(len(c.grants) + 1), ownUntil: c.now + remaining}
+	g := &grant{key: key, epoch: c.base + uint64(len(c.grants)+1), ownUntil: c.now + remaining}
 	c.grants = append(c.grants, g)
 	return g
 }
 
 // renew extends a grant. If req names another session that has not expired, the grant moves to that session.
 func (c *cluster) renew(req lease.RenewRequest) lease.Outcome {
-	g := c.grants[req.Epoch-1]
+	g := c.grantOf(req.Epoch)
 	if r := c.result(g); !c.live(g) {
 		return lease.Outcome{Err: &lease.LostError{Record: r.Record, Remaining: r.Remaining}}
 	}
 	g.ownUntil = max(g.ownUntil, c.now+req.TTL)
 	if req.Session != 0 {
-		if s := c.sessions[req.Session-1]; s != g.session && s.until > c.now {
+		if s := c.sessionOf(req.Session); s != g.session && s.until > c.now {
 			g.detach()
 			g.session = s
 		}
@@ -107,27 +119,27 @@ func (c *cluster) release(g *grant, keep time.Duration) {
 	g.ended = true
 }
 
-func (c *cluster) open() lease.SessionResult {
-	s := &session{id: lease.SessionID(len(c.sessions) + 1), until: c.now + ttl}
+func (c *cluster) open(ttl time.Duration) lease.SessionResult {
+	s := &session{id: lease.SessionID(c.base + uint64(len(c.sessions)+1)), until: c.now + ttl}
 	c.sessions = append(c.sessions, s)
 	return lease.SessionResult{Session: lease.Session{ID: s.id}, Remaining: ttl}
 }
 
-// renewSession applies the releases in req, and extends the session. Its response lists at most one detached key, so
-// that even small tests need several pages. For example, if a, b and c are detached and req acknowledges 1, the
-// response has Detachments 3, Acknowledged 1, and the key b.
-func (c *cluster) renewSession(req lease.RenewSessionRequest) (lease.SessionResult, error) {
+// renewSession applies the releases in req, and extends the session by ttl. Its response lists one page of the detached
+// keys. For example, if a page has one key, a, b and c are detached, and req acknowledges 1, the response has
+// Detachments 3, Acknowledged 1, and the key b.
+func (c *cluster) renewSession(req lease.RenewSessionRequest, ttl time.Duration) (lease.SessionResult, error) {
 	for _, r := range req.Releases {
-		c.release(c.grants[r.Epoch-1], r.Keep)
+		c.release(c.grantOf(r.Epoch), r.Keep)
 	}
-	s := c.sessions[req.Session-1]
+	s := c.sessionOf(req.Session)
 	if s.until <= c.now {
 		return lease.SessionResult{}, &lease.SessionLostError{Session: s.id}
 	}
 	total := uint64(len(s.detached))
-	s.until = c.now + ttl
+	s.until = max(s.until, c.now+ttl)
 	s.acknowledged = min(max(s.acknowledged, req.Acknowledged), total)
-	pageEnd := min(s.acknowledged+1, total)
+	pageEnd := min(s.acknowledged+c.pageSize, total)
 	return lease.SessionResult{
 		Session:      lease.Session{ID: s.id},
 		Remaining:    ttl,
