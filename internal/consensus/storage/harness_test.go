@@ -82,7 +82,7 @@ func entry(index, term uint64) *raft.Log {
 		Index:      index,
 		Term:       term,
 		Data:       fmt.Appendf(nil, "entry %d of term %d", index, term),
-		AppendedAt: time.Unix(int64(index), 5),
+		AppendedAt: time.Unix(int64(uint32(index)), 5),
 	}
 }
 

@@ -1,6 +1,7 @@
 package storage_test
 
 import (
+	"bytes"
 	"os"
 	"slices"
 	"sync"
@@ -40,14 +41,44 @@ func TestStoresMatchModel(t *testing.T) {
 		m := model{}
 		var last uint64 // the index of the last entry, even if only a snapshot still has it
 		defer func() { closeStores(t, s) }()
+		// The indexes and terms begin just below a power of two.
+		last = rapid.SampledFrom([]uint64{0, 1<<32 - 20, 1<<53 - 20}).Draw(rt, "first snapshot")
+		if last > 0 {
+			m.covered, m.vote.current = last, last+18
+			require.NoError(rt, setTerm(s, m.vote.current))
+			_, err := takeSnapshot(s, last, m.vote.current, 100)
+			require.NoError(rt, err)
+		}
+		crash := func(*rapid.T) {
+			copying.Lock()
+			crashDir := crashCopy(t, dir)
+			copying.Unlock()
+			closeStores(t, s)
+			require.NoError(rt, os.RemoveAll(dir))
+			require.NoError(rt, os.CopyFS(dir, os.DirFS(crashDir)))
+			s = reopen()
+		}
 		rt.Repeat(map[string]func(*rapid.T){
 			"append": func(rt *rapid.T) {
 				n := rapid.Uint64Range(1, 40).Draw(rt, "entries")
+				size := rapid.IntRange(0, 30_000).Draw(rt, "bytes")
+				edge := rapid.SampledFrom([]string{"", "", "", "", "", "count", "length", "journal"}).Draw(rt, "edge")
+				switch edge {
+				case "count": // exceeds 8 bits
+					n += 250
+				case "length": // exceeds 16 bits
+					size += 1 << 16
+				case "journal": // around the largest write that the journal takes
+					size = testJournalBytes/4 - size/2
+				}
 				more := entries(last+1, last+n, m.vote.current)
-				more[0].Data = make([]byte, rapid.IntRange(0, 30_000).Draw(rt, "bytes"))
+				more[0].Data = bytes.Repeat([]byte{byte(last) | 1}, size)
 				require.NoError(rt, s.Logs.StoreLogs(more))
 				m.log = append(slices.Clip(m.log), more...)
 				last = last + n
+				if edge != "" { // so that the write is read from the journal
+					crash(rt)
+				}
 			},
 			"vote": func(rt *rapid.T) {
 				m.vote.current++
@@ -82,15 +113,7 @@ func TestStoresMatchModel(t *testing.T) {
 				closeStores(t, s)
 				s = reopen()
 			},
-			"crash": func(*rapid.T) {
-				copying.Lock()
-				crashDir := crashCopy(t, dir)
-				copying.Unlock()
-				closeStores(t, s)
-				require.NoError(rt, os.RemoveAll(dir))
-				require.NoError(rt, os.CopyFS(dir, os.DirFS(crashDir)))
-				s = reopen()
-			},
+			"crash": crash,
 			"": func(rt *rapid.T) { // rapid runs this check after every action
 				require.NoError(rt, m.compare(t, s))
 				if err := s.Logs.GetLog(last+1, &raft.Log{}); err == nil {
