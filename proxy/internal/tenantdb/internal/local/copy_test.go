@@ -24,8 +24,10 @@ func newDir(t *testing.T) Dir {
 	return Dir(dir)
 }
 
-func openNew(t *testing.T) *Copy {
-	c := NewCopy(newDir(t), catalog.Epoch{Generation: 1, Lease: 1}, catalog.Version{})
+func openNew(t *testing.T) *Copy { return attachNew(t, newDir(t)) }
+
+func attachNew(t *testing.T, dir Dir) *Copy {
+	c := NewCopy(dir, catalog.Epoch{Generation: 1, Lease: 1}, catalog.Version{})
 	_, err := c.Attach(t.Context())
 	require.NoError(t, err)
 	return c
