@@ -34,6 +34,7 @@ func Table() []Mutant {
 		holderShutdowns(),
 		tokenSubjects(),
 		edges(),
+		scales(),
 		overlappedWrites(),
 		guards(),
 		owners(),
