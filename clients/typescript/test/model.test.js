@@ -171,7 +171,9 @@ class World {
   }
 
   checkAllWork(when) {
-    this.leases.slice(-watched).forEach((held) => this.checkWork(held, when));
+    for (const held of this.leases.slice(-watched)) {
+      this.checkWork(held, when);
+    }
   }
 
   /** Also checks that work is told to stop at its deadline, even if the lease resumes. */
@@ -226,7 +228,9 @@ class World {
         const deliver = () => init.signal.aborted || resolve(this.deliver(path, data));
         if (path === 'renew-batch' && this.faulty && this.random() < 0.15) {
           this.log('detach the batch, and lose the next ones');
-          body.renewals.forEach(({ epoch }) => this.cluster.grants.get(epoch).detach());
+          for (const { epoch } of body.renewals) {
+            this.cluster.grants.get(epoch).detach();
+          }
           this.links[path] = link(0, 0, 1);
           this.outdated.push(deliver);
         } else {
@@ -288,7 +292,9 @@ class World {
     for (let events = 20 + 40 * this.random(); events > 0; events--) {
       this.randomEvent();
       await this.sleep(this.random() / 5);
-      this.leases.slice(0, -watched).forEach((held) => this.check(held));
+      for (const held of this.leases.slice(0, -watched)) {
+        this.check(held);
+      }
     }
 
     this.faulty = false;
@@ -296,7 +302,9 @@ class World {
     this.cluster.forbidden.clear();
     assert.deepEqual((await Promise.all(this.calls)).filter(Boolean), []);
     await this.sleep(3);
-    this.leases.forEach((held) => this.checkRecovery(held));
+    for (const held of this.leases) {
+      this.checkRecovery(held);
+    }
   }
 
   /** Keeps any error of the call that is not a LeaseError. */
@@ -371,7 +379,9 @@ class World {
     }
     // The application runs before any timer. Its check would stop the work, so it does not always.
     if (this.random() < 0.5) {
-      this.leases.forEach((held) => this.check(held));
+      for (const held of this.leases) {
+        this.check(held);
+      }
     }
   }
 
@@ -379,7 +389,9 @@ class World {
     const kind = this.choose(['detach', 'detach all', 'evict', 'free', 'acknowledge', 'forbid']);
     this.log(kind, grant.key);
     if (kind === 'detach all') {
-      active.forEach((held) => held.grant.detach());
+      for (const held of active) {
+        held.grant.detach();
+      }
     } else if (kind === 'evict') {
       grant.revoke(grant.end);
     } else if (kind === 'forbid') {
@@ -430,7 +442,9 @@ async function runSeed(seed, seen = new Set()) {
     Math.random = random;
     Error.stackTraceLimit = stackTraceLimit;
     if (process.env.SEED === String(seed)) {
-      world.trace.forEach((event) => console.log(JSON.stringify(event)));
+      for (const event of world.trace) {
+        console.log(JSON.stringify(event));
+      }
     }
   }
 }
