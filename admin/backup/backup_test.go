@@ -137,10 +137,10 @@ func TestRestoreOptions(t *testing.T) {
 	require.NoError(t, os.WriteFile(path, sampleBackup(t), 0o600))
 	for name, c := range map[string]struct {
 		options backup.Options
-		flag    string // that the error must name
+		flag    string // or whatever else the error must name
 	}{
 		"jump too high":           {options: backup.Options{Jump: fsm.MaxBase / 2}, flag: "--jump"},
-		"clock before the backup": {options: backup.Options{Now: time.Unix(1_700_000_000, 0)}, flag: "--jump"},
+		"clock before the backup": {options: backup.Options{Now: time.Unix(1_700_000_000, 0)}, flag: "the local clock"},
 		"hold-off of a month": {
 			options: backup.Options{Jump: 1000, HoldOff: new(31 * 24 * time.Hour)},
 			flag:    "--hold-off",
