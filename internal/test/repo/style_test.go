@@ -4,6 +4,8 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"regexp"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -41,4 +43,25 @@ func headerOf(node ast.Node) ast.Stmt {
 func isDeclaration(statement ast.Stmt) bool {
 	assignment, ok := statement.(*ast.AssignStmt)
 	return ok && assignment.Tok == token.DEFINE
+}
+
+// The cluster takes a repeated request ID for a retry, so two processes that could generate the same one could share a
+// grant. Only crypto/rand has a function Text. This also covers the places that no test with randomtest reaches.
+func TestRequestIDsAreRandom(t *testing.T) {
+	assignment := regexp.MustCompile(`\bRequestI[Dd](?::| =) +(.*)`)
+	randomOrCopied := regexp.MustCompile(`^(rand\.Text\(\)|[\w.]*[rR]equestI[Dd]\b)`)
+	product := regexp.MustCompile(`(^|/)(holder|proxy|cmd/leasenode)/`)
+	found := 0
+	for path, text := range committedFiles(t, "*.go") {
+		if !product.MatchString(path) || strings.HasSuffix(path, "_test.go") {
+			continue
+		}
+		for _, match := range assignment.FindAllStringSubmatch(text, -1) {
+			found++
+			if !randomOrCopied.MatchString(match[1]) {
+				t.Errorf("%s: %s: generate request IDs with rand.Text", path, match[0])
+			}
+		}
+	}
+	require.Positive(t, found)
 }
