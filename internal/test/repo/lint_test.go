@@ -11,8 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// .ci/lint must report each kind of mistake in a new file, and none in an exempt one. The test runs it in a repository
-// of its own.
+// .ci/lint must report each kind of mistake in a new file, and none in a correct or exempt one. The test runs it in a
+// repository of its own.
 func TestLintChecksEveryLanguage(t *testing.T) {
 	if testing.Short() {
 		t.Skip("runs five other programs")
@@ -46,11 +46,17 @@ func TestLintChecksEveryLanguage(t *testing.T) {
 
 	const untyped = "def double(n):\n    return 2 * n\n"
 	write("tests/untyped.py", untyped)
-	exempt := ""
+	write("tools/old.sh", "cd $1\n")
+	write("tools/new", "#!/bin/sh\n. tools/old.sh\n. \"$(dirname \"$0\")/old.sh\"\n")
+	write("page.js", "document.title = window.name;\n")
+	exempt := "tools/old.sh\n"
 	for name, mistake := range map[string]struct{ text, report string }{
 		"tests/unused.py": {"import os\n", "F401"},
 		"untyped.py":      {untyped, "no-untyped-def"},
 		"a.test.js":       {"debugger;\n", "noDebugger"},
+		"misspelled.js":   {"documnet.close();\n", "noUndeclaredVariables"},
+		"a.bash":          {"rm $1\n", "SC2086"},
+		".hook":           {"#!/bin/sh\nrm $1\n", "SC2086"},
 		"mistyped.ts":     {"export const n: number = 'one';\n", "TS2322"},
 		"a script":        {"#!/bin/sh\nrm $1\n", "SC2086"},
 	} {
