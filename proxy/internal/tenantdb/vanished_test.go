@@ -347,7 +347,7 @@ func TestClosingTenantsTakeTurnsOnTheLocalDisk(t *testing.T) {
 		r := newSerialService(t).replica(func(c *Config) { c.Disk = disk })
 		var owners []owner
 		for i := range maxDisposals + 1 {
-			owners = append(owners, r.start(fmt.Sprint("notes/", i)).grow(largeBytes)) // so that it is cached
+			owners = append(owners, r.start(fmt.Sprint("notes/", i)).grow(2*minCachedBytes)) // so that it is cached
 		}
 		synctest.Wait()
 		disk.hangs.Store(true)
