@@ -612,10 +612,13 @@ func TestExitThatIsNotProvedReleasesNoKeyWhoseDatabaseHasClosed(t *testing.T) {
 	simulateNotes(t, func(s *notesService) {
 		s.hidesProcesses = true
 		owner := s.start()
-		owner.write("a")
+		const tenants = 16 // a wrong release races with the holder's end, and loses half of the time
+		owner.writeToTenants(tenants, "a")
 		owner.crash(errKilled)
 		time.Sleep(s.config.TTL / 2)
-		require.True(s, s.isLeased(acme))
+		for i := range tenants {
+			require.True(s, s.isLeased(fmt.Sprint("k", i)))
+		}
 	})
 }
 
