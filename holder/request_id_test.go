@@ -1,7 +1,6 @@
 package holder_test
 
 import (
-	"context"
 	"testing"
 	"time"
 
@@ -13,22 +12,11 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// idRecorder records the request ID of each acquire.
-type idRecorder struct {
-	lease.Store
-	ids []string
-}
-
-func (s *idRecorder) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
-	s.ids = append(s.ids, req.RequestID)
-	return s.Store.Acquire(ctx, req)
-}
-
 // The first grant expires without a response, and the second arrives after its deadline. Each needs a new ID.
 func TestRequestIDsAreRandom(t *testing.T) {
 	checkIDs := randomtest.Predict(t)
 	withLiveHarness(t, func(t *testing.T, w *harness) {
-		store := &idRecorder{Store: w.faulty}
+		store := &randomtest.Recorder{Store: w.faulty}
 		h := newHolder(t, store, holder.Config{Owner: "r1", TTL: ttl, Margin: margin, Clock: lease.NewSystemClock()})
 		w.faulty.FailNext(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Hour})
 		w.faulty.AfterAcquire(func(granted lease.Result) {
@@ -38,6 +26,6 @@ func TestRequestIDsAreRandom(t *testing.T) {
 		})
 		_, err := h.Await(t.Context(), testKey)
 		require.NoError(t, err)
-		checkIDs(3, store.ids)
+		checkIDs(3, store.IDs)
 	})
 }

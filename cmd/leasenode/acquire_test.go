@@ -75,17 +75,6 @@ func TestAcquireWaitsThroughOutage(t *testing.T) {
 	})
 }
 
-// idRecorder records the request ID of each acquire.
-type idRecorder struct {
-	lease.Store
-	ids []string
-}
-
-func (s *idRecorder) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
-	s.ids = append(s.ids, req.RequestID)
-	return s.Store.Acquire(ctx, req)
-}
-
 // A grant of 100 ms loses its response, and has expired by the retry. The command then starts over with a new request
 // ID, and gets epoch 2. It cannot replace an ID that the user chose, so in that case it reports the loss.
 func TestAcquireWaitsAfterLostGrantExpires(t *testing.T) {
@@ -93,7 +82,7 @@ func TestAcquireWaitsAfterLostGrantExpires(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := leasetest.NewFaulty(leasetest.NewMemory(lease.NewSystemClock()))
 		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
-		recorder := &idRecorder{Store: store}
+		recorder := &randomtest.Recorder{Store: store}
 		i := invocation{cluster: fakeCluster{Store: recorder}}
 		args := []string{"acquire", "k", "--owner", "o", "--ttl", "100ms", "--wait", "30s"}
 		got := i.run(args...)
@@ -101,7 +90,7 @@ func TestAcquireWaitsAfterLostGrantExpires(t *testing.T) {
 		if !strings.HasPrefix(got.stdout, "acquired k: epoch 2") {
 			t.Errorf("acquire printed %q, want epoch 2", got.stdout)
 		}
-		checkIDs(2, recorder.ids)
+		checkIDs(2, recorder.IDs)
 		time.Sleep(time.Second)
 		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
 		assert.Equal(t, exitLost, i.run(append(args, "--request-id", "mine")...).code, "exit code with an explicit request ID")

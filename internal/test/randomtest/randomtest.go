@@ -5,11 +5,26 @@
 package randomtest
 
 import (
+	"context"
 	"crypto/rand"
 	"strings"
 	"testing"
 	"testing/cryptotest"
+
+	"github.com/leasenode/leasenode/lease"
 )
+
+// Recorder is a store that records the request ID of each acquire. Acquires must not overlap.
+type Recorder struct {
+	lease.Store
+	IDs []string
+}
+
+// Acquire implements [lease.Store].
+func (r *Recorder) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
+	r.IDs = append(r.IDs, req.RequestID)
+	return r.Store.Acquire(ctx, req)
+}
 
 // Predict makes crypto/rand deterministic until the test ends, which must not be parallel. The returned function fails
 // the test unless ids has want distinct values, and each is a [rand.Text] from after the call of Predict.
