@@ -27,8 +27,9 @@ import (
 )
 
 // golden has one directory per release. It holds a stopped node's data directory
-// (node.tar.gz), its backup (node.backup) and their expected content (node.json). Newer binaries
-// must read them all, so never change them. Add a release with:
+// (node.tar.gz), that directory as a crash would have left it (node-crashed.tar.gz, if the release has a journal), its
+// backup (node.backup) and their expected content (node.json). Newer binaries must read them all, so never change
+// them. Add a release with:
 //
 //	go test ./internal/test/integration -run TestWriteGoldenDirectories -golden vX.Y.Z
 const golden = "testdata/golden"
@@ -72,26 +73,37 @@ func forEachGolden(t *testing.T, test func(t *testing.T, path string, want golde
 func TestGoldenDirectoriesOpen(t *testing.T) {
 	t.Parallel()
 	forEachGolden(t, func(t *testing.T, path string, want goldenContent) {
-		c := newCluster(t, 1)
-		unpack(t, path+".tar.gz", filepath.Join(c.Dir, "n1"))
-		c.startAll()
-		equalJSON(t, c.content(), want.content)
-		store := c.dial()
-		for _, r := range want.Records {
-			got, err := store.Acquire(c.within(time.Minute), lease.AcquireRequest{
-				Key:   r.Key,
-				Owner: "other",
-				TTL:   time.Minute,
+		archives, _ := filepath.Glob(path + "*.tar.gz")
+		require.NotEmpty(t, archives)
+		for _, archive := range archives {
+			t.Run(filepath.Base(archive), func(t *testing.T) {
+				t.Parallel()
+				testDirectoryOpens(t, archive, want)
 			})
-			if strings.HasSuffix(r.Key, "released") {
-				if err != nil || got.Record.Epoch != r.Epoch+1 {
-					t.Errorf("acquire %s: got epoch %d, %v; want %d", r.Key, got.Record.Epoch, err, r.Epoch+1)
-				}
-			} else if lease.CodeOf(err) != lease.CodeHeld {
-				t.Errorf("acquire %s: got %v, want it to be held", r.Key, err)
-			}
 		}
 	})
+}
+
+func testDirectoryOpens(t *testing.T, archive string, want goldenContent) {
+	c := newCluster(t, 1)
+	unpack(t, archive, filepath.Join(c.Dir, "n1"))
+	c.startAll()
+	equalJSON(t, c.content(), want.content)
+	store := c.dial()
+	for _, r := range want.Records {
+		got, err := store.Acquire(c.within(time.Minute), lease.AcquireRequest{
+			Key:   r.Key,
+			Owner: "other",
+			TTL:   time.Minute,
+		})
+		if strings.HasSuffix(r.Key, "released") {
+			if err != nil || got.Record.Epoch != r.Epoch+1 {
+				t.Errorf("acquire %s: got epoch %d, %v; want %d", r.Key, got.Record.Epoch, err, r.Epoch+1)
+			}
+		} else if lease.CodeOf(err) != lease.CodeHeld {
+			t.Errorf("acquire %s: got %v, want it to be held", r.Key, err)
+		}
+	}
 }
 
 func TestGoldenBackupsRestore(t *testing.T) {
@@ -174,6 +186,7 @@ func TestWriteGoldenDirectories(t *testing.T) {
 	})
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(path+".json", encode(t, goldenContent{summary, c.content()}), 0o644))
+	pack(t, filepath.Join(c.Dir, "n1"), path+"-crashed.tar.gz")
 	c.Stop(0)
 	pack(t, filepath.Join(c.Dir, "n1"), path+".tar.gz")
 }
