@@ -10,8 +10,9 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// release is the version of this source, the newest in CHANGELOG.md.
-const release = "0.1.0"
+// release is the version of this source. Between releases, it is the next one with "-dev", so that status tells a node
+// that was built from it from a released one.
+const release = "0.2.0-dev"
 
 // These variables describe the commit that was built, and are set only by -ldflags -X. treeState is
 // "modified" for a dirty working tree. If they are empty, Go's build information is used.

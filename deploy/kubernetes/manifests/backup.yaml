@@ -25,7 +25,7 @@ metadata:
   labels:
     app.kubernetes.io/name: leasenode
     app.kubernetes.io/instance: leasenode
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0-dev"
 spec:
   schedule: "17 2 * * *"
   concurrencyPolicy: Forbid
@@ -57,7 +57,7 @@ spec:
                 - save
                 - /backups
                 - --keep=14
-              image: leasenode:0.1.0
+              image: leasenode:0.2.0-dev
               imagePullPolicy: IfNotPresent
               securityContext:
                 allowPrivilegeEscalation: false

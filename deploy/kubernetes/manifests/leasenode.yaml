@@ -8,7 +8,7 @@ metadata:
   labels:
     app.kubernetes.io/name: leasenode
     app.kubernetes.io/instance: leasenode
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0-dev"
 spec:
   podSelector:
     matchLabels:
@@ -39,7 +39,7 @@ metadata:
   labels:
     app.kubernetes.io/name: leasenode
     app.kubernetes.io/instance: leasenode
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0-dev"
 spec:
   maxUnavailable: 1
   selector:
@@ -55,7 +55,7 @@ metadata:
   labels:
     app.kubernetes.io/name: leasenode
     app.kubernetes.io/instance: leasenode
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0-dev"
     app.kubernetes.io/component: member
 spec:
   # Peers must reach each other before they can become ready.
@@ -75,7 +75,7 @@ metadata:
   labels:
     app.kubernetes.io/name: leasenode
     app.kubernetes.io/instance: leasenode
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0-dev"
     app.kubernetes.io/component: member
 spec:
   # Peers must reach each other before they can become ready.
@@ -95,7 +95,7 @@ metadata:
   labels:
     app.kubernetes.io/name: leasenode
     app.kubernetes.io/instance: leasenode
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0-dev"
     app.kubernetes.io/component: member
 spec:
   # Peers must reach each other before they can become ready.
@@ -115,7 +115,7 @@ metadata:
   labels:
     app.kubernetes.io/name: leasenode
     app.kubernetes.io/instance: leasenode
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0-dev"
     app.kubernetes.io/component: member
 spec:
   # Peers must reach each other before they can become ready.
@@ -135,7 +135,7 @@ metadata:
   labels:
     app.kubernetes.io/name: leasenode
     app.kubernetes.io/instance: leasenode
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0-dev"
     app.kubernetes.io/component: member
 spec:
   # Peers must reach each other before they can become ready.
@@ -155,7 +155,7 @@ metadata:
   labels:
     app.kubernetes.io/name: leasenode
     app.kubernetes.io/instance: leasenode
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0-dev"
 spec:
   selector:
     app.kubernetes.io/name: leasenode
@@ -172,7 +172,7 @@ metadata:
   labels:
     app.kubernetes.io/name: leasenode
     app.kubernetes.io/instance: leasenode
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0-dev"
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -181,7 +181,7 @@ metadata:
   labels:
     app.kubernetes.io/name: leasenode
     app.kubernetes.io/instance: leasenode
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0-dev"
 rules:
   - apiGroups: [""]
     resources: [configmaps]
@@ -205,7 +205,7 @@ metadata:
   labels:
     app.kubernetes.io/name: leasenode
     app.kubernetes.io/instance: leasenode
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0-dev"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -218,7 +218,7 @@ subjects:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: leasenode-setup-fd135eca
+  name: leasenode-setup-ed4b440f
   labels:
     app.kubernetes.io/name: leasenode-setup
     app.kubernetes.io/instance: leasenode
@@ -256,10 +256,10 @@ spec:
             - leasenode
             - --namespace=$(POD_NAMESPACE)
             - --credentials=/etc/leasenode/kubernetes
-            - --job=leasenode-setup-fd135eca
+            - --job=leasenode-setup-ed4b440f
             - --replicas=3
             - --epoch-floor=0
-          image: leasenode:0.1.0
+          image: leasenode:0.2.0-dev
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
@@ -304,10 +304,10 @@ metadata:
   labels:
     app.kubernetes.io/name: leasenode
     app.kubernetes.io/instance: leasenode
-    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/version: "0.2.0-dev"
   annotations:
     # Only this Job may act. A failed upgrade can leave another one running.
-    leasenode/setup-job: leasenode-setup-fd135eca
+    leasenode/setup-job: leasenode-setup-ed4b440f
 spec:
   replicas: 3
   serviceName: leasenode
@@ -325,7 +325,7 @@ spec:
       labels:
         app.kubernetes.io/name: leasenode
         app.kubernetes.io/instance: leasenode
-        app.kubernetes.io/version: "0.1.0"
+        app.kubernetes.io/version: "0.2.0-dev"
       annotations:
         kubectl.kubernetes.io/default-container: leasenode
     spec:
@@ -376,7 +376,7 @@ spec:
             - --cluster=leasenode-0=leasenode-0.$(POD_NAMESPACE).svc.cluster.local:7101,leasenode-1=leasenode-1.$(POD_NAMESPACE).svc.cluster.local:7101,leasenode-2=leasenode-2.$(POD_NAMESPACE).svc.cluster.local:7101
             - --max-keys=2000000
             - --log-format=json
-          image: leasenode:0.1.0
+          image: leasenode:0.2.0-dev
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
@@ -445,7 +445,7 @@ spec:
             - kubernetes
             - join
             - $(POD_NAME)
-          image: leasenode:0.1.0
+          image: leasenode:0.2.0-dev
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false

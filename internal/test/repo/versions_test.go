@@ -26,24 +26,32 @@ func newestVersion(t *testing.T) string {
 	return versionIn(t, "CHANGELOG.md", `(?m)^## \[(\d+\.\d+\.\d+)\]`)
 }
 
-// TestVersionsAgree checks that every artifact has the newest version in the changelog.
+// TestVersionsAgree checks that every artifact has the version of the source. That is the newest in the changelog or,
+// while the changelog has unreleased changes, a later one with "-dev".
 func TestVersionsAgree(t *testing.T) {
-	newest := newestVersion(t)
-	for _, place := range []struct{ path, pattern string }{
-		{"deploy/kubernetes/chart/Chart.yaml", `(?m)^version: (.*)$`},
-		{"deploy/kubernetes/chart/Chart.yaml", `(?m)^appVersion: (.*)$`},
-		{"deploy/kubernetes/manifests/leasenode.yaml", `(?m)^ *image: .*:(.*)$`},
-		{"deploy/kubernetes/README.md", `(?m)^make image .*:(.*)$`},
-		{"cmd/leasenode/version.go", `(?m)^const release = "(.*)"$`},
-		{"clients/typescript/package.json", `"version": "(.*)"`},
-		{"clients/typescript/package-lock.json", `"version": "(.*)"`},
-		{"clients/python/pyproject.toml", `(?m)^version = "(.*)"$`},
-		{"clients/python/README.md", `/blob/v([^/]+)/`},
-		{"clients/typescript/README.md", `/blob/v([^/]+)/`},
-		{"docs/getting-started/install.md", `dist/([^/]+)/`},
+	source, newest := versionIn(t, "cmd/leasenode/version.go", `(?m)^const release = "(.*)"$`), newestVersion(t)
+	if versionIn(t, "CHANGELOG.md", `(?m)^## \[(.*?)\]`) == "Unreleased" {
+		require.Regexp(t, `^\d+\.\d+\.\d+-dev$`, source, "cmd/leasenode/version.go")
+		require.NotEqual(t, newest+"-dev", source, "cmd/leasenode/version.go must name the next version")
+	} else {
+		require.Equal(t, newest, source, "cmd/leasenode/version.go")
+	}
+	for _, place := range []struct{ path, pattern, want string }{
+		{"deploy/kubernetes/chart/Chart.yaml", `(?m)^version: (.*)$`, source},
+		{"deploy/kubernetes/chart/Chart.yaml", `(?m)^appVersion: (.*)$`, source},
+		{"deploy/kubernetes/manifests/leasenode.yaml", `(?m)^ *image: .*:(.*)$`, source},
+		{"deploy/kubernetes/README.md", `(?m)^make image .*:(.*)$`, source},
+		{"deploy/kubernetes/README.md", `(?m)^docker push .*:(.*)$`, source},
+		{"clients/typescript/package.json", `"version": "(.*)"`, source},
+		{"clients/typescript/package-lock.json", `"version": "(.*)"`, source},
+		{"clients/python/pyproject.toml", `(?m)^version = "(.*)"$`, source},
+		{"docs/getting-started/install.md", `dist/([^/]+)/`, source},
+		// These link to a tag, which only a release has.
+		{"clients/python/README.md", `/blob/v([^/]+)/`, newest},
+		{"clients/typescript/README.md", `/blob/v([^/]+)/`, newest},
 	} {
-		if got := versionIn(t, place.path, place.pattern); got != newest {
-			t.Errorf("%s: %s matches version %s, want %s", place.path, place.pattern, got, newest)
+		if got := versionIn(t, place.path, place.pattern); got != place.want {
+			t.Errorf("%s: %s matches version %s, want %s", place.path, place.pattern, got, place.want)
 		}
 	}
 }
