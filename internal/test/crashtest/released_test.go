@@ -1,6 +1,7 @@
 package crashtest_test
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"io"
@@ -8,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -23,9 +25,16 @@ import (
 
 const repository = "../../.."
 
-// releases has the commit of each release, oldest first.
-var releases = []struct{ version, commit string }{
-	{"0.1.0", "b8af9a15b28a6388b821e88dbdfb3528478e1b8b"},
+// release is a build that users may run.
+type release struct {
+	version, commit           string
+	hasJournal, hasPriorities bool
+}
+
+// releases has each release, oldest first. Two of them report the same version.
+var releases = []release{
+	{version: "0.1.0", commit: "b8af9a15b28a6388b821e88dbdfb3528478e1b8b"},
+	{version: "0.1.0", commit: "ee312879e08fcdd887087a4ebbebab69afe470ec", hasJournal: true, hasPriorities: true},
 }
 
 // Two binaries from one tree agree on every format, even on one that has changed by accident. So this builds the
@@ -38,13 +47,18 @@ func TestReleasesStayCompatible(t *testing.T) {
 	if err != nil || strings.TrimSpace(string(out)) != "false" {
 		t.Skip("needs a clone with its whole history")
 	}
-	for i, release := range releases {
-		t.Run(release.version, func(t *testing.T) {
-			old, current := buildCommit(t, release.commit), binaries.Leasenode(t)
-			t.Run("stored data", func(t *testing.T) { testStoredData(t, old, current) })
-			if isLatest := i == len(releases)-1; isLatest { // only adjacent versions run together
-				t.Run("mixed nodes", func(t *testing.T) { testMixedNodes(t, old, current) })
-				t.Run("mixed proxies", func(t *testing.T) { testMixedProxies(t, old, current) })
+	for _, r := range releases {
+		t.Run(r.version+"-"+r.commit[:8], func(t *testing.T) {
+			old, current := buildCommit(t, r.commit), binaries.Leasenode(t)
+			t.Run("stored data", func(t *testing.T) { testStoredData(t, r, old, current) })
+			if r.version != releases[len(releases)-1].version {
+				return // only adjacent versions run together
+			}
+			t.Run("mixed nodes", func(t *testing.T) { testMixedNodes(t, r, old, current) })
+			t.Run("mixed proxies", func(t *testing.T) { testMixedProxies(t, old, current) })
+			if r.hasPriorities {
+				t.Run("priorities of nodes", func(t *testing.T) { testMixedNodePriorities(t, old, current) })
+				t.Run("priorities of proxies", func(t *testing.T) { testMixedProxyPriorities(t, old, current) })
 			}
 		})
 	}
@@ -68,7 +82,7 @@ func mustRun(t *testing.T, program string, args ...string) string {
 }
 
 // The old binary's nodes and proxy are killed. The current one must find everything in their files.
-func testStoredData(t *testing.T, old, current string) {
+func testStoredData(t *testing.T, r release, old, current string) {
 	t.Parallel()
 	c := newSnapshottingCluster(t, old)
 	c.StartAll()
@@ -83,12 +97,8 @@ func testStoredData(t *testing.T, old, current string) {
 	load := c.startLoad("logged", 2) // these follow the snapshot
 	load.waitFor(10)
 	acked := load.end()
-	backup := filepath.Join(t.TempDir(), "old.backup")
-	c.run(old, "backup", "save", backup)
 	require.NoError(t, first.Kill())
-	c.AwaitAgreement()
-	records, history := c.contents()
-	c.KillAll()
+	backup, records, history := c.backUpAndKill(r)
 
 	mustRun(t, current, "check", c.Nodes[0].DataDir, c.Nodes[1].DataDir, c.Nodes[2].DataDir)
 	c.Binary = current
@@ -115,16 +125,49 @@ func testStoredData(t *testing.T, old, current string) {
 	restored.run(current, "init", "--restore", backup, "--no-holders-left")
 	gotRecords, _ = restored.contents()
 	require.Len(t, gotRecords, len(records))
-	for key, r := range records {
-		require.Equal(t, r.Owner, gotRecords[key].Owner, key)
-		require.Equal(t, r.Attributes, gotRecords[key].Attributes, key)
-		require.Greater(t, gotRecords[key].Epoch, r.Epoch, key)
+	for key, want := range records {
+		require.Equal(t, want.Owner, gotRecords[key].Owner, key)
+		require.Equal(t, want.Attributes, gotRecords[key].Attributes, key)
+		require.Greater(t, gotRecords[key].Epoch, want.Epoch, key)
 	}
+}
+
+// backUpAndKill returns the path of a backup and the cluster's contents, and kills the nodes. If r has a journal, each
+// node is left with an acknowledged grant that is only there.
+func (c *cluster) backUpAndKill(r release) (backup string, records map[string]lease.Record, history []lease.HistoryEntry) {
+	for attempt := range 5 { // a node may just then move its journal into raft.db
+		key := fmt.Sprint("last-grant-", attempt)
+		c.run(c.Binary, "acquire", key, "--owner", "o", "--ttl", "1h")
+		backup = filepath.Join(c.T.TempDir(), "old.backup")
+		c.run(c.Binary, "backup", "save", backup)
+		c.AwaitAgreement()
+		records, history = c.contents()
+		c.KillAll()
+		if !r.hasJournal || c.countFilesWith("raft.db", key) == 0 && c.countFilesWith("raft.journal", key) == len(c.Nodes) {
+			return backup, records, history
+		}
+		c.StartAll()
+		c.AwaitServing()
+	}
+	c.T.Fatal("the last grant was never only in the journals")
+	return "", nil, nil
+}
+
+// countFilesWith returns the number of nodes whose file of that name contains text.
+func (c *cluster) countFilesWith(name, text string) (count int) {
+	for _, n := range c.Nodes {
+		content, err := os.ReadFile(filepath.Join(n.DataDir, name))
+		require.NoError(c.T, err)
+		if bytes.Contains(content, []byte(text)) {
+			count++
+		}
+	}
+	return count
 }
 
 // n1 keeps the old binary. n2 and n3 are upgraded under load, each version leads and sends the other a snapshot, and
 // both are downgraded again.
-func testMixedNodes(t *testing.T, old, current string) {
+func testMixedNodes(t *testing.T, r release, old, current string) {
 	t.Parallel()
 	c := newSnapshottingCluster(t, old)
 	c.StartAll()
@@ -134,6 +177,12 @@ func testMixedNodes(t *testing.T, old, current string) {
 	c.Binary = current
 	c.Restart(1)
 	c.Restart(2)
+	for _, binary := range []string{old, current} {
+		c.Eventually("status shows the unfinished upgrade", func(ctx context.Context) bool {
+			out, _ := c.command(ctx, binary, "status").Output()
+			return strings.Contains(string(out), "n1 "+r.version+", n2 ")
+		})
+	}
 	for _, step := range []struct {
 		leader, follower int
 		followerBinary   string
@@ -151,21 +200,56 @@ func testMixedNodes(t *testing.T, old, current string) {
 		c.AwaitAgreement()
 	}
 
-	// After a crash, the end of the log is in the journal, so the old binary must wait for a clean stop.
+	// After a crash, the end of the log is in the journal, so a release without one must wait for a clean stop.
 	c.Kill(2)
-	c.Binary = old
-	c.Start(2)
-	code, output := c.AwaitExit(2)
-	require.Equal(t, node.ExitCorrupt, code)
-	require.Contains(t, output, "upgrade leasenode")
-	c.Binary = current
-	c.Restart(2)
+	if !r.hasJournal {
+		c.Binary = old
+		c.Start(2)
+		code, output := c.AwaitExit(2)
+		require.Equal(t, node.ExitCorrupt, code)
+		require.Contains(t, output, "upgrade leasenode")
+		c.Binary = current
+		c.Restart(2)
+	}
 
 	c.Binary = old
-	c.Restart(1)
 	c.Restart(2)
+	c.Restart(1)
 	c.checkDurable(load.end())
 	c.AwaitAgreement()
+}
+
+// A leader of each version hands over to a node of the other that has a higher priority.
+func testMixedNodePriorities(t *testing.T, old, current string) {
+	t.Parallel()
+	c := &cluster{clustertest.Start(t, old, 3)}
+	for i, binary := range []string{current, old} {
+		c.Binary = binary
+		c.Flags = func(int) []string { return []string{"--priority", fmt.Sprint(10 * (i + 1))} }
+		preferred := (c.Leader() + 1) % len(c.Nodes)
+		c.Restart(preferred)
+		c.Eventually("the preferred node leads", func(context.Context) bool { return c.Leader() == preferred })
+	}
+}
+
+// A leader of each version hands its key and its database to a replica of the other that has a higher priority.
+func testMixedProxyPriorities(t *testing.T, old, current string) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	store := memdir.New(t)
+	var leader demoProxy
+	for i, binary := range []string{old, current, old} {
+		preferred := c.startProxyWith(binary, store, "--key", "main", "--callback", "/tenants/callback/owner",
+			"--priority", fmt.Sprint(10*i))
+		c.Eventually("the preferred replica leads", func(context.Context) bool {
+			return c.ownerAddress("demo/main") == "http://"+preferred.addr
+		})
+		if i > 0 {
+			require.Contains(t, leader.Output(), "handing over to a replica with a higher priority")
+		}
+		leader = preferred
+		leader.requireCount("any", i+1)
+	}
 }
 
 // Each proxy forwards to the other, and each hands its tenants over, with their databases, as it stops.
@@ -281,15 +365,19 @@ type demoProxy struct {
 }
 
 func (c *cluster) startProxy(binary, store string) demoProxy {
+	return c.startProxyWith(binary, store, "--key", "/tenants/{key}/")
+}
+
+func (c *cluster) startProxyWith(binary, store string, flags ...string) demoProxy {
 	addr, metrics := c.FreeAddr(), c.FreeAddr()
 	process, err := proccluster.Start(proccluster.Command{
 		Name: "proxy", Path: binary, Log: filepath.Join(c.T.TempDir(), "proxy.log"),
 		Env: append(os.Environ(), "TMPDIR="+memdir.New(c.T)), // replicas share only the store
-		Args: []string{
-			"proxy", "--service", "demo", "--key", "/tenants/{key}/", "--endpoints", strings.Join(c.Endpoints(), ","),
+		Args: slices.Concat([]string{
+			"proxy", "--service", "demo", "--endpoints", strings.Join(c.Endpoints(), ","),
 			"--listen", addr, "--upstream", c.FreeAddr(), "--sqlite", store, "--ttl", "10s", "--shutdown-delay", "0",
-			"--metrics-addr", metrics, "--", binaries.Demo(c.T),
-		},
+			"--metrics-addr", metrics,
+		}, flags, []string{"--", binaries.Demo(c.T)}),
 	})
 	require.NoError(c.T, err)
 	c.T.Cleanup(func() {
