@@ -174,6 +174,9 @@ func quoted(word string) string {
 
 // do starts a run or checks a saved one, depending on the flags.
 func (s *settings) do(ctx context.Context, env environment, flags *pflag.FlagSet) error {
+	if name := emptyFlag(flags); name != "" {
+		return usagef("--%s is empty (unset variable?): provide a value or omit it", name)
+	}
 	if s.checkDir != "" {
 		return checkDir(env.stdout, s.checkDir)
 	}
@@ -186,6 +189,16 @@ func (s *settings) do(ctx context.Context, env environment, flags *pflag.FlagSet
 		return err
 	}
 	return chaos(ctx, env, c)
+}
+
+// emptyFlag returns a flag that was set to "", if any. The run would test something else, and could pass.
+func emptyFlag(flags *pflag.FlagSet) (name string) {
+	flags.Visit(func(f *pflag.Flag) {
+		if f.Value.String() == "" {
+			name = f.Name
+		}
+	})
+	return name
 }
 
 // The defaults of --keys and --pause for a service. Each of its 3 replicas gets a request for each key after

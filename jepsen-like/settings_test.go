@@ -29,6 +29,8 @@ func TestUsage(t *testing.T) {
 		"--faults none,kill":                    "none cannot be combined",
 		"./app -h db":                           `put "--" before`,
 		"--faults ,":                            "--faults is empty",
+		"--workload-command=":                   "--workload-command is empty",
+		"--old-binary=":                         "--old-binary is empty",
 		"--intensity 0":                         "--intensity is 0",
 		"--clients -1":                          "--clients is -1",
 		"--keys 0":                              "--keys is 0",
