@@ -1,7 +1,6 @@
 package main
 
 import (
-	"context"
 	"slices"
 	"strings"
 	"testing"
@@ -9,8 +8,6 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 	"github.com/stretchr/testify/assert"
-
-	"github.com/leasenode/leasenode/holder/client"
 )
 
 // An empty argument, such as an unset variable, is rejected before any request. The fake cluster
@@ -156,21 +153,6 @@ func TestEmptyFlagMessages(t *testing.T) {
 	store, _ := pausedStore()
 	got := invocation{cluster: fakeCluster{Store: store}}.run("acquire", "k", "--owner", "o", "--attr", "a=")
 	assert.Equal(t, exitOK, got.code, "an attribute may be empty")
-}
-
-func TestEmptyVariablesCountAsUnset(t *testing.T) {
-	all := []string{"n1", "n2", "n3"}
-	var dialed []string
-	got := run(context.Background(), process{
-		name: "leasenode", args: []string{"status"}, stdout: new(strings.Builder), stderr: new(strings.Builder),
-		env: []string{"LEASENODE_ENDPOINTS=", "LEASENODE_OUTPUT=", "LEASENODE_TIMEOUT="},
-		dial: func(endpoints []string, _ ...client.Option) (clusterClient, error) {
-			dialed = endpoints
-			return fakeCluster{status: clusterStatus("n1", all, all)}, nil
-		},
-	})
-	assert.Equal(t, exitOK, got, "exit code")
-	assert.Equal(t, defaultEndpoints, strings.Join(dialed, ","), "endpoints")
 }
 
 func TestEmptyVariablesDoNotWeakenAProxy(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 )
 
 // This file adds to cobra's flags what all commands share: values from LEASENODE_* environment variables, shell
-// completion, the rejection of empty values, and two more types of flag.
+// completion, and two more types of flag.
 
 const envPrefix = "LEASENODE_"
 
@@ -24,7 +24,8 @@ func fromEnvironment(cmd *cobra.Command, flag string) bool {
 		return false
 	}
 	switch flag {
-	case "endpoints", "cluster-id", "timeout", "hedge-delay", "output", "tls-cert", "tls-key", "tls-ca", "token-file":
+	case "endpoints", "cluster-id", "timeout", "hedge-delay", "output", literalFlag,
+		"tls-cert", "tls-key", "tls-ca", "token-file":
 		return true
 	case "help", "version", "to", "test-clock":
 		return false
@@ -81,71 +82,22 @@ func describeFlags(cmd *cobra.Command) {
 }
 
 // applyEnvironment fills the unset flags of cmd from the environment.
-func applyEnvironment(cmd *cobra.Command, env []string) error {
+func (a *app) applyEnvironment(cmd *cobra.Command) error {
 	var firstErr error
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
-		value, ok := lookupEnv(env, envName(f.Name))
-		if f.Changed || firstErr != nil || !fromEnvironment(cmd, f.Name) {
+		value, hasValue := lookupEnv(a.env, envName(f.Name))
+		isSet := hasValue || slices.Contains(a.env, envName(f.Name)+"=")
+		if !isSet || f.Changed || firstErr != nil || !fromEnvironment(cmd, f.Name) {
 			return
 		}
-		if !ok {
-			setButEmpty := slices.Contains(env, envName(f.Name)+"=")
-			if isProtectionFlag(f.Name) && setButEmpty {
-				firstErr = usagef("environment variable %s is empty: provide a value, or unset it to run without --%s",
-					envName(f.Name), f.Name)
-			}
-			return
-		}
-		if err := checkEnd(value); err != nil && !isList(f) {
-			firstErr = usagef("invalid environment variable %s: %v", envName(f.Name), err)
+		firstErr = a.checkVariable(f, value)
+		if firstErr != nil || !hasValue {
 			return
 		}
 		if err := cmd.Flags().Set(f.Name, value); err != nil {
 			firstErr = usagef("invalid environment variable %s=%s for --%s: %v",
 				envName(f.Name), value, f.Name, rootCause(err))
 		}
-	})
-	return firstErr
-}
-
-// isProtectionFlag reports whether omitting a flag turns a protection off, which an empty environment
-// variable must not do silently.
-func isProtectionFlag(name string) bool {
-	switch name {
-	case "policy", "token-file", "sqlite", "callback",
-		"tls-cert", "tls-key", "tls-ca",
-		"peer-tls-cert", "peer-tls-key", "peer-tls-ca",
-		"listen-tls-cert", "listen-tls-key", "listen-tls-ca":
-		return true
-	default:
-		return false
-	}
-}
-
-// canBeEmpty lists the flags that accept an empty value.
-var canBeEmpty = []string{"peer-listen", "api-listen", "dial", "metrics-addr"}
-
-// rejectEmpty rejects flags with empty values. These usually come from an unset shell variable, and
-// could widen the scope of the command.
-func rejectEmpty(cmd *cobra.Command) error {
-	var firstErr error
-	cmd.Flags().Visit(func(f *pflag.Flag) {
-		value := f.Value.String()
-		if slice, ok := f.Value.(pflag.SliceValue); ok {
-			value = strings.Join(slice.GetSlice(), ",")
-		}
-		if value != "" || firstErr != nil || slices.Contains(canBeEmpty, f.Name) {
-			return
-		}
-		advice := "provide a value"
-		if f.Name == "endpoints" {
-			advice = "provide at least one host:port"
-		}
-		isOptional := f.Annotations[cobra.BashCompOneRequiredFlag] == nil
-		if isOptional {
-			advice += " or omit it"
-		}
-		firstErr = usagef("--%s is empty (unset variable?): %s", f.Name, advice)
 	})
 	return firstErr
 }

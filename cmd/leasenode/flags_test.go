@@ -35,10 +35,10 @@ func TestEnvironment(t *testing.T) {
 			code: exitOK, want: `"epoch":0`,
 		},
 		{
-			name: "empty is not set",
+			name: "empty does not select the default",
 			env:  []string{"LEASENODE_TIMEOUT="},
 			args: "get k",
-			code: exitOK, want: `"epoch":0`,
+			code: exitUsage, want: "LEASENODE_TIMEOUT is empty",
 		},
 		{
 			name: "last value wins",
@@ -150,7 +150,7 @@ func TestHelpNamesEnvironment(t *testing.T) {
 	visit(a.rootCommand())
 	want := map[string][]string{
 		"leasenode": {
-			"cluster-id", "endpoints", "hedge-delay", "output", "timeout", "tls-ca", "tls-cert", "tls-key",
+			"cluster-id", "endpoints", "hedge-delay", "literal", "output", "timeout", "tls-ca", "tls-cert", "tls-key",
 			"token-file",
 		},
 		"leasenode dev": {

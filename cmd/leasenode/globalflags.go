@@ -20,7 +20,7 @@ func usesGlobalFlag(cmd *cobra.Command, flag string) bool {
 		})
 	}
 	switch {
-	case flag == "output":
+	case flag == "output" || flag == literalFlag:
 		return true
 	case under("serve", "dev-node"):
 		return strings.HasPrefix(flag, "tls-")

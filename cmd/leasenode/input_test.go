@@ -115,11 +115,11 @@ func TestTrailingControlCharacterIsRejected(t *testing.T) {
 	root := (&app{output: newChoice("table", "json")}).rootCommand()
 	for _, args := range []string{
 		"lock k -- printf a\r", "proxy -- app \n", "database exec s/k -- app \t", "guard 3 4 1s -- app \r",
-		"status --endpoints a:1\r", "status --endpoints=a:1\n",
+		`lock k -- echo "a" #`, "status --endpoints a:1\r", "status --endpoints=a:1\n",
 	} {
-		assert.NoError(t, checkArgumentEnds(root, strings.Split(args, " ")), "%q", args)
+		_, err := (&app{process: process{args: strings.Split(args, " ")}}).checkCommandLine(root)
+		assert.NoError(t, err, "%q", args)
 	}
-	assert.NoError(t, checkEnd("job "))
 	got = invocation{cluster: fakeCluster{}, env: []string{"LEASENODE_ENDPOINTS=a:1\r"}}.run("settings", "get")
 	assert.Equal(t, exitOK, got.code, got.stderr)
 }

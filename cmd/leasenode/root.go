@@ -50,12 +50,13 @@ type app struct {
 	// failFast makes calls fail at once if they find no cluster.
 	failFast bool
 	output   *choice
+	literal  bool // see checkValue
 	// argsAccepted is set when flags and arguments were accepted. An error before that is a usage
 	// error.
 	argsAccepted bool
 	command      string // path of the failed command: "leasenode get"
 	// clusterFlags are the flags from the command line that select the cluster and authenticate to it, with their
-	// values. Suggested commands need them too.
+	// values, and --literal. Suggested commands need them too.
 	clusterFlags []string
 	// diagnostics queues messages for stderr. It is nil for short commands, which write directly.
 	diagnostics *logqueue.Writer
@@ -85,12 +86,7 @@ func run(ctx context.Context, p process) int {
 	root.SetArgs(p.args)
 	root.SetOut(p.stdout)
 	root.SetErr(p.stderr)
-	cmd, ours, err := missingDash(root, p.args)
-	if err != nil {
-		a.args = ours
-	} else {
-		err = checkArgumentEnds(root, p.args)
-	}
+	cmd, err := a.checkCommandLine(root)
 	if err == nil {
 		cmd, err = root.ExecuteContextC(ctx)
 	}
@@ -145,6 +141,8 @@ Exit codes: 0 success, 1 failure, 2 usage error or invalid argument, 3 key is he
 	flags.DurationVar(&a.hedgeDelay, "hedge-delay", 0,
 		"minimum delay before also trying another node (default: adaptive, from 100ms)")
 	flags.VarP(a.output, "output", "o", "output format")
+	flags.BoolVar(&a.literal, literalFlag, false,
+		"accept values that look damaged, such as a key or a path with quotes or a comment")
 
 	root.SetFlagErrorFunc(flagError)
 	root.Version = buildVersion().text()
@@ -210,7 +208,7 @@ func (a *app) prepare(cmd *cobra.Command, _ []string) error {
 	if err := rejectEmpty(cmd); err != nil {
 		return err
 	}
-	if err := applyEnvironment(cmd, a.env); err != nil {
+	if err := a.applyEnvironment(cmd); err != nil {
 		return err
 	}
 	if addrs, err := a.endpointAddresses(); err == nil { // only a command that connects reports the error

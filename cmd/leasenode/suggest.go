@@ -188,6 +188,9 @@ func (a *app) typedClusterFlags(cmd *cobra.Command) (words []string) {
 			words = append(words, "--"+name, f.Value.String())
 		}
 	}
+	if a.literal && cmd.Flags().Changed(literalFlag) {
+		words = append(words, "--"+literalFlag)
+	}
 	return words
 }
 

@@ -105,7 +105,8 @@ func (p Plan) nodes() []node {
 		all = append(all, n)
 	}
 
-	flags := []string{"--max-keys", strconv.FormatUint(p.MaxKeys, 10), "--log-level", p.LogLevel}
+	// The dev command has checked its values, or was told not to.
+	flags := []string{"--literal", "--max-keys", strconv.FormatUint(p.MaxKeys, 10), "--log-level", p.LogLevel}
 	if p.OTLPEndpoint != "" {
 		flags = append(flags, "--otlp-endpoint", p.OTLPEndpoint)
 	}
