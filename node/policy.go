@@ -39,7 +39,7 @@ func (n *Node) openPolicy() (*access.Control, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read the policy: %w", err)
 	}
-	policy, err := access.Parse(text)
+	policy, err := parsePolicy(text, n.issuers)
 	if err != nil {
 		return nil, fmt.Errorf("invalid policy %s: %w", n.cfg.Policy, err)
 	}
@@ -54,6 +54,16 @@ func (n *Node) openPolicy() (*access.Control, error) {
 	}
 	n.registerReloadMetric("policy", n.policy.failed)
 	return n.policy.control, nil
+}
+
+// parsePolicy validates a policy and the files that it names, for a start and a reload alike. Without an issuer's files,
+// its clients could not authenticate, and would lose their leases.
+func parsePolicy(text []byte, issuers *jwtauth.Issuers) (*access.Policy, error) {
+	policy, err := access.Parse(text)
+	if err != nil {
+		return nil, err
+	}
+	return policy, issuers.CheckFiles(policy)
 }
 
 // keyQuotas returns the policy's limits on the number of keys under a prefix.
@@ -109,17 +119,13 @@ func (p *policyFile) read() (text []byte, ok bool) {
 // apply replaces the policy if text is new and valid.
 func (p *policyFile) apply(text []byte) {
 	unchanged := bytes.Equal(text, p.lastParsed)
-	// An invalid policy is tried again even if it is unchanged, because its only problem may have been a missing file
-	// with an issuer's public keys.
+	// An invalid policy is tried again even if it is unchanged, because its only problem may have been a file of
+	// an issuer.
 	if unchanged && !p.invalid.Load() {
 		return
 	}
 	p.lastParsed = text
-	policy, err := access.Parse(text)
-	if err == nil {
-		// If an issuer's key file is missing, its clients could not authenticate, and would lose their leases.
-		err = p.issuers.CheckKeyFiles(policy)
-	}
+	policy, err := parsePolicy(text, p.issuers)
 	p.invalid.Store(err != nil)
 	if err != nil {
 		if !unchanged {

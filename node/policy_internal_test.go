@@ -5,14 +5,15 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
-	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/server/access"
-	"github.com/leasenode/leasenode/node/internal/jwtauth"
+	"github.com/leasenode/leasenode/internal/test/issuertest"
 )
 
 // A half-written policy file can be valid, and permit more than the whole file. Here the last line limits the client to
@@ -74,24 +75,58 @@ func reloadFailed(t *testing.T, n *Node) float64 {
 	return 0
 }
 
-func TestPolicyReloadWaitsForKeyFile(t *testing.T) {
-	const rules = "rules: [{identities: [a], permissions: [admin]}]\n"
-	previous, err := access.Parse([]byte(rules))
+// A policy with an unusable file of an issuer neither starts a node nor replaces its policy, until the file is repaired.
+func TestPolicyNeedsTheFilesOfItsIssuers(t *testing.T) {
+	const rules, missing = "rules: [{identities: [a], permissions: [admin]}]\n", "missing"
+	dir := t.TempDir()
+	require.NoError(t, certs.CreateCA(dir, time.Now()))
+	ca, err := os.ReadFile(filepath.Join(dir, certs.CAFile))
 	require.NoError(t, err)
-	issuers, err := jwtauth.New(t.TempDir(), hclog.NewNullLogger(), prometheus.NewRegistry())
-	require.NoError(t, err)
-	defer issuers.Close()
-	p := &policyFile{logger: hclog.NewNullLogger(), issuers: issuers, control: access.NewControl(previous)}
-	keys := filepath.Join(t.TempDir(), "jwks.json")
-	text := fmt.Appendf(nil, rules+"issuers: [{issuer: 'https://example.org', audience: a, jwks_file: %q}]\n", keys)
-	p.apply(text)
-	if !p.failed() {
-		t.Error("a policy without its key file was applied")
-	}
-	require.NoError(t, os.WriteFile(keys, []byte(`{"keys": []}`), 0o600))
-	p.apply(text)
-	if p.failed() {
-		t.Error("the policy was not applied when its key file appeared")
+	issuer := issuertest.Start(t)
+	issuer.Fails.Store(true) // which stops neither
+
+	for name, tt := range map[string]struct{ setting, bad, good string }{
+		"missing keys":    {"jwks_file", missing, `{"keys": []}`},
+		"truncated keys":  {"jwks_file", `{"keys": [`, `{"keys": []}`},
+		"missing CA":      {"ca_file", missing, string(ca)},
+		"truncated CA":    {"ca_file", string(ca) + string(ca[:200]), string(ca)},
+		"missing token":   {"token_file", missing, "token\n"},
+		"blank token":     {"token_file", "\n", "token\n"},
+		"token with text": {"token_file", "# the token\ntoken\n", "token\n"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			file, policy := filepath.Join(t.TempDir(), "file"), filepath.Join(t.TempDir(), "policy.yaml")
+			write := func(path, text string) { require.NoError(t, os.WriteFile(path, []byte(text), 0o600)) }
+			start := func() (*Node, error) {
+				n := &Node{cfg: Config{DataDir: t.TempDir(), Policy: policy}, deps: SystemDeps(hclog.NewNullLogger())}
+				require.NoError(t, n.openIssuers(t.Context()))
+				t.Cleanup(n.issuers.Close)
+				_, err := n.openPolicy()
+				return n, err
+			}
+			write(policy, rules)
+			running, err := start()
+			require.NoError(t, err)
+
+			write(policy, fmt.Sprintf("%sissuers: [{issuer: %q, audience: a, %s: %q}]\n", rules, issuer.URL, tt.setting, file))
+			if tt.bad != missing {
+				write(file, tt.bad)
+			}
+			_, err = start()
+			assert.ErrorContains(t, err, tt.setting)
+			assert.ErrorContains(t, err, file)
+			assert.ErrorContains(t, err, "correct that file")
+			running.policy.reload()
+			assert.Equal(t, 1.0, reloadFailed(t, running))
+			assert.Empty(t, running.policy.control.Policy().Issuers())
+
+			write(file, tt.good)
+			_, err = start()
+			assert.NoError(t, err)
+			running.policy.reload()
+			assert.Zero(t, reloadFailed(t, running))
+			assert.Len(t, running.policy.control.Policy().Issuers(), 1)
+		})
 	}
 }
 

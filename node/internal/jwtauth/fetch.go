@@ -81,6 +81,9 @@ func newTransport(files *smallfile.Reader, from access.KeySource) (*issuerTransp
 		if err != nil {
 			return nil, fmt.Errorf("token_file: %w", err)
 		}
+		if token == "" { // the requests would be anonymous
+			return nil, fmt.Errorf("token_file: %s is blank", from.TokenFile)
+		}
 		t.token = token
 	}
 	return t, nil

@@ -235,12 +235,12 @@ func TestKeyFileAsEditorsSaveIt(t *testing.T) {
 	issuer := issuertest.Start(t)
 	path, section := writeJWKS(t, issuer.URL, fmt.Appendf(nil, "\ufeff\r\n  %s \r\n\r\n", issuer.JWKS()))
 	p, _ := policyWithIssuers(t, section)
-	require.NoError(t, new(jwtauth.Issuers).CheckKeyFiles(p))
+	require.NoError(t, new(jwtauth.Issuers).CheckFiles(p))
 	assert.Empty(t, login(p, issuer.Token("ci:a", time.Hour)))
 
 	for content, want := range map[string]string{"\xff\xfe{\x00}\x00": "UTF-8", "# keys\n{\"keys\": []}": "not a JWKS"} {
 		require.NoError(t, os.WriteFile(path, []byte(content), 0o600))
-		err := new(jwtauth.Issuers).CheckKeyFiles(p)
+		err := new(jwtauth.Issuers).CheckFiles(p)
 		assert.ErrorContains(t, err, path)
 		assert.ErrorContains(t, err, want)
 	}

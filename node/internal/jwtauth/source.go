@@ -55,19 +55,28 @@ func parseKeys(text []byte) (*keySet, error) {
 	return set, nil
 }
 
-// CheckKeyFiles returns an error if a jwks_file of the policy is missing or invalid.
-func (i *Issuers) CheckKeyFiles(policy *access.Policy) error {
+// CheckFiles returns an error if a jwks_file, ca_file or token_file of the policy is missing or invalid. It does not
+// contact the issuers.
+func (i *Issuers) CheckFiles(policy *access.Policy) error {
 	for _, issuer := range policy.Issuers() {
-		if issuer.JWKSFile == "" {
-			continue
+		if err := checkFiles(&i.files, issuer.KeySource); err != nil {
+			return fmt.Errorf("issuer %s: %w; correct that file, or remove the issuer", issuer.URL, err)
 		}
-		text, err := i.files.ReadText(issuer.JWKSFile)
-		if err != nil {
-			return fmt.Errorf("jwks_file of %s: %w", issuer.URL, err)
-		}
-		if _, err := parseKeys(text); err != nil {
-			return fmt.Errorf("jwks_file of %s: %s: %w", issuer.URL, issuer.JWKSFile, err)
-		}
+	}
+	return nil
+}
+
+func checkFiles(files *smallfile.Reader, from access.KeySource) error {
+	if from.JWKSFile == "" {
+		_, err := newTransport(files, from)
+		return err
+	}
+	text, err := files.ReadText(from.JWKSFile)
+	if err != nil {
+		return fmt.Errorf("jwks_file: %w", err)
+	}
+	if _, err := parseKeys(text); err != nil {
+		return fmt.Errorf("jwks_file: %s: %w", from.JWKSFile, err)
 	}
 	return nil
 }
