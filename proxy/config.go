@@ -49,7 +49,7 @@ type Config struct {
 	// Upstream is the host:port of the application. With a Command, the default is a free local port.
 	Upstream string
 	// AllowExposedUpstream accepts an application that listens outside loopback. Otherwise [Run] fails if it would send
-	// such an application the paths of databases.
+	// such an application callbacks or the paths of databases, or cannot tell where it listens.
 	AllowExposedUpstream bool
 	// MetricsAddr is the address for /metrics, /livez and /readyz. Empty disables them.
 	MetricsAddr string

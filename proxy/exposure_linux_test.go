@@ -6,11 +6,17 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"os/exec"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
+	"unsafe"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sys/unix"
 
 	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/internal/test/memdir"
@@ -20,12 +26,12 @@ import (
 	"github.com/leasenode/leasenode/proxy"
 )
 
-func TestExposedApplicationGetsNoDatabases(t *testing.T) {
+func TestExposedApplicationGetsNoDatabasesOrCallbacks(t *testing.T) {
 	t.Parallel()
 	const serves, warns, refuses = "serves", "warns", "refuses"
 	for name, tt := range map[string]struct {
 		network, binds, upstream, alsoTaken string
-		allowed, noDatabases                bool
+		allowed, noDatabases, callbacks     bool
 		want                                string
 	}{
 		"loopback":                 {network: "tcp", binds: "127.0.0.1", upstream: "127.0.0.1", want: serves},
@@ -35,6 +41,10 @@ func TestExposedApplicationGetsNoDatabases(t *testing.T) {
 		"all addresses, by name":   {network: "tcp", upstream: "localhost", want: refuses},
 		"all addresses, allowed":   {network: "tcp", upstream: "127.0.0.1", allowed: true, want: serves},
 		"all addresses, no SQLite": {network: "tcp", upstream: "127.0.0.1", noDatabases: true, want: warns},
+
+		"callbacks on loopback":      {network: "tcp", binds: "127.0.0.1", upstream: "127.0.0.1", noDatabases: true, callbacks: true, want: serves},
+		"callbacks on all addresses": {network: "tcp", upstream: "127.0.0.1", noDatabases: true, callbacks: true, want: refuses},
+		"callbacks, allowed":         {network: "tcp", upstream: "127.0.0.1", noDatabases: true, callbacks: true, allowed: true, want: serves},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -58,6 +68,9 @@ func TestExposedApplicationGetsNoDatabases(t *testing.T) {
 			if !tt.noDatabases {
 				c.SQLite = memdir.New(t)
 			}
+			if tt.callbacks {
+				c.Callback = "/hook"
+			}
 			ctx, stop := context.WithTimeout(t.Context(), time.Minute)
 			defer stop()
 			c.Log = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
@@ -78,4 +91,32 @@ func TestExposedApplicationGetsNoDatabases(t *testing.T) {
 			require.Equal(t, tt.want == warns, strings.Contains(log.String(), "bypass the proxy"), log.String())
 		})
 	}
+}
+
+// systemd's RestrictAddressFamilies denies netlink in the same way.
+func TestExposureIsCheckedWithoutNetlink(t *testing.T) {
+	t.Parallel()
+	runtime.LockOSThread() // the filter applies to this thread, which exits with the test, and to its children
+	const load, equals, result = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, unix.BPF_JMP | unix.BPF_JEQ, unix.BPF_RET
+	filter := []unix.SockFilter{
+		{Code: load, K: 0}, // the system call
+		{Code: equals, K: unix.SYS_SOCKET, Jf: 3},
+		{Code: load, K: 16}, // its first argument
+		{Code: equals, K: unix.AF_NETLINK, Jf: 1},
+		{Code: result, K: unix.SECCOMP_RET_ERRNO | uint32(unix.EAFNOSUPPORT)},
+		{Code: result, K: unix.SECCOMP_RET_ALLOW},
+	}
+	program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
+	require.NoError(t, unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0))
+	_, _, errno := unix.Syscall(unix.SYS_PRCTL, unix.PR_SET_SECCOMP, unix.SECCOMP_MODE_FILTER, uintptr(unsafe.Pointer(&program)))
+	if errno != 0 {
+		t.Skip("no seccomp:", errno)
+	}
+	_, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_DGRAM, unix.NETLINK_SOCK_DIAG)
+	require.ErrorIs(t, err, unix.EAFNOSUPPORT)
+
+	const test = "TestExposedApplicationGetsNoDatabasesOrCallbacks"
+	output, err := exec.CommandContext(t.Context(), must(os.Executable()), "-test.v", "-test.parallel=16", "-test.run=^"+test+"$").CombinedOutput()
+	assert.NoError(t, err)
+	assert.Contains(t, string(output), "--- PASS: "+test+" ")
 }

@@ -2,12 +2,59 @@ package proxy
 
 import (
 	"encoding/binary"
+	"errors"
+	"fmt"
+	"io/fs"
 	"math"
 	"net"
 	"net/netip"
+	"slices"
 
+	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 )
+
+// bindsAllAddresses reports whether a socket listens on all addresses, at the port of a local address. It returns an
+// error unless it sees a listener.
+func bindsAllAddresses(address netip.AddrPort) (bool, error) {
+	listensOn := func(ip netip.Addr) bool { return listenerID(netip.AddrPortFrom(ip, address.Port())) != unknownListener }
+	switch {
+	case listensOn(netip.IPv4Unspecified()) || listensOn(netip.IPv6Unspecified()):
+		return true, nil
+	case listensOn(address.Addr()):
+		return false, nil
+	default: // some sandboxes lack netlink
+		return bindsAllAddressesInProc("/proc/self", address.Port()) // systemd's ProcSubset hides /proc/net
+	}
+}
+
+// bindsAllAddressesInProc is slower than netlink, because it reads the tables of all sockets, in dir/net.
+func bindsAllAddressesInProc(dir string, port uint16) (bool, error) {
+	system, err := procfs.NewFS(dir)
+	if err != nil {
+		return false, err
+	}
+	//lint:ignore SA1019 This is for sandboxes without netlink.
+	v4, err := system.NetTCP()
+	if err != nil {
+		return false, err
+	}
+	//lint:ignore SA1019 See above.
+	v6, err := system.NetTCP6()
+	if err != nil && !errors.Is(err, fs.ErrNotExist) { // IPv6 may be disabled
+		return false, err
+	}
+	var bound []net.IP
+	for _, socket := range slices.Concat(v4, v6) {
+		if socket.St == unix.BPF_TCP_LISTEN && socket.LocalPort == uint64(port) {
+			bound = append(bound, socket.LocalAddr)
+		}
+	}
+	if bound == nil {
+		return false, fmt.Errorf("no socket is seen to listen on port %d", port)
+	}
+	return slices.ContainsFunc(bound, net.IP.IsUnspecified), nil
+}
 
 // listenerID returns the kernel's unique ID, or "cookie", of the socket that listens on a local address. It returns
 // unknownListener if there is none, or if the query fails. See sock_diag(7).
