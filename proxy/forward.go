@@ -42,7 +42,7 @@ func (p *proxy) forward(ctx context.Context, req *request, to hop) (err error) {
 	var response *http.Response
 	reverse := httputil.ReverseProxy{
 		Rewrite: func(r *httputil.ProxyRequest) {
-			restoreRequest(r.Out, req, upload)
+			restoreRequest(r.Out, req)
 			to.rewrite(r)
 		},
 		Transport: to,
@@ -59,7 +59,9 @@ func (p *proxy) forward(ctx context.Context, req *request, to hop) (err error) {
 	}
 	req.forwarding = ctx
 	req.Header()["Content-Type"] = nil // keeps net/http from guessing one
-	reverse.ServeHTTP(req, req.in.WithContext(ctx))
+	in := req.in.WithContext(ctx)
+	in.Body = upload // ReverseProxy closes it, and the client's own body would then wait for the rest of the upload
+	reverse.ServeHTTP(req, in)
 
 	switch {
 	case req.hijacked:
@@ -74,7 +76,7 @@ func (p *proxy) forward(ctx context.Context, req *request, to hop) (err error) {
 
 // restoreRequest undoes what ReverseProxy has changed in out, so that the application sees the client's request, and
 // the same one through any replica.
-func restoreRequest(out *http.Request, req *request, upload *httponce.Body) {
+func restoreRequest(out *http.Request, req *request) {
 	in := req.in
 	out.URL.RawQuery = in.URL.RawQuery
 	httponce.KeepRawPath(out.URL)
@@ -90,10 +92,7 @@ func restoreRequest(out *http.Request, req *request, upload *httponce.Body) {
 
 	out.Header.Del("Expect")
 	out.Trailer = nil
-	switch {
-	case req.isStreamed():
-		out.Body = upload
-	case req.buffered != nil:
+	if req.buffered != nil {
 		out.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(req.buffered)), nil }
 		out.Body, _ = out.GetBody()
 	}
