@@ -95,17 +95,6 @@ func (req *request) prepareBody() error {
 	return nil
 }
 
-// inviteBody sends 100 Continue if an HTTP/1.1 sender withholds its body. net/http would do so at the first read, but
-// not if the application has already responded by then, as it may in a bidirectional stream.
-func (req *request) inviteBody() {
-	if req.isUploading() && req.in.ProtoMinor > 0 && req.in.Header.Get("Expect") != "" {
-		req.in.Header.Del("Expect") // once is enough
-		req.meter.beginWait()
-		defer req.meter.endWait()
-		req.ResponseWriter.WriteHeader(http.StatusContinue)
-	}
-}
-
 // isUploading reports whether the rest of a streamed body is still to come, on an HTTP/1 connection.
 func (req *request) isUploading() bool {
 	return req.in.ProtoMajor == 1 && req.isStreamed() && !req.body.fullyRead.Load()
