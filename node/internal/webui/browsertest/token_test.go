@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -13,14 +14,18 @@ import (
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/test/clustertest"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 )
 
-// policy lets a token read some keys, and the certificate of the test do everything.
+// policy lets one token read some keys, another read all, and the certificate of the test do everything.
 const policy = `tokens:
   - identity: dashboard
-    sha256: %x
+    sha256: %s
+  - identity: auditor
+    sha256: %s
 rules:
+  - {identities: [auditor], permissions: [read], keys: ["*"]}
   - identities: [dashboard]
     permissions: [read]
     keys: ["orders/*"]
@@ -29,9 +34,25 @@ rules:
     keys: ["*"]
 `
 
-// startWithPolicy starts a node with TLS and the policy for token. It returns the node's address, and a client that
-// may do everything.
-func startWithPolicy(t *testing.T, token string) (string, *client.Client) {
+// The tokens of the identities "dashboard" and "auditor".
+const (
+	token        = "a token that is long enough to be hard to guess"
+	auditorToken = "another token that is long enough to be hard to guess"
+)
+
+func digest(token string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(token))) }
+
+// writePolicy replaces the policy in file, with each old text in it replaced by the new one that follows.
+func writePolicy(t *testing.T, file string, oldnew ...string) {
+	text := strings.NewReplacer(oldnew...).Replace(fmt.Sprintf(policy, digest(token), digest(auditorToken)))
+	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// startWithPolicy starts a node with TLS and the policy. It returns the node's address, a client that may do everything,
+// and the policy's file.
+func startWithPolicy(t *testing.T) (string, *client.Client, string) {
 	dir := t.TempDir()
 	if err := certs.CreateCA(dir, time.Now()); err != nil {
 		t.Fatal(err)
@@ -42,9 +63,7 @@ func startWithPolicy(t *testing.T, token string) (string, *client.Client) {
 		}
 	}
 	file := filepath.Join(dir, "policy.yaml")
-	if err := os.WriteFile(file, fmt.Appendf(nil, policy, sha256.Sum256([]byte(token))), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	writePolicy(t, file)
 	c := clustertest.New(t, programs.Leasenode(t), 1)
 	addr, ca := c.Nodes[0].APIAddr, filepath.Join(dir, certs.CAFile)
 	cert, key := certs.Paths(dir, "n1")
@@ -63,14 +82,13 @@ func startWithPolicy(t *testing.T, token string) (string, *client.Client) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = holder.Close() })
-	return addr, holder
+	return addr, holder, file
 }
 
 // The page prompts for a token, and then for a prefix that the token can read.
 func TestPageRespectsTokenPermissions(t *testing.T) {
 	chromium(t)
-	const token = "a token that is long enough to be hard to guess"
-	addr, holder := startWithPolicy(t, token)
+	addr, holder, _ := startWithPolicy(t)
 	granted, err := holder.Acquire(t.Context(), lease.AcquireRequest{Key: "orders/7", Owner: "worker-1", TTL: time.Hour})
 	if err != nil {
 		t.Fatal(err)
@@ -111,4 +129,100 @@ func TestPageRespectsTokenPermissions(t *testing.T) {
 	p.click("#details button", "Evict…")
 	p.click("dialog button", "Evict")
 	p.awaitText("dialog .problem", "dashboard")
+}
+
+// holdResponses keeps the page from seeing the responses to its calls, until the test calls deliver(). window.held has
+// their URLs.
+const holdResponses = `(() => {
+	const send = window.fetch;
+	const { promise: delivery, resolve } = Promise.withResolvers();
+	window.held = [];
+	window.fetch = async (url, options) => {
+		const isHeld = options.headers.Authorization?.includes(%s) && !url.includes('watch');
+		const response = await send(url, options);
+		if (!isHeld) return response;
+		const body = await response.json();
+		window.held.push(url);
+		await delivery;
+		return { ok: response.ok, status: response.status, json: async () => body };
+	};
+	window.deliver = () => { resolve(); return new Promise((done) => setTimeout(done, 0, true)); };
+	return true;
+})()`
+
+// Nothing that the page has read with one token remains in any view, once it has another or that one is refused.
+func TestPageDropsItsDataWithItsToken(t *testing.T) {
+	chromium(t)
+	for name, tt := range map[string]struct {
+		lose        func(p *page, policyFile string)
+		keepsStatus bool // any identity with a rule may read that
+	}{
+		"another token": {keepsStatus: true, lose: func(p *page, _ string) {
+			p.click("#help", "?")
+			p.click("dialog button", "Token…")
+			p.press(token + "\r")
+		}},
+		"cleared, with responses in flight": {lose: func(p *page, _ string) {
+			read[bool](p, fmt.Sprintf(holdResponses, quote(auditorToken)))
+			p.await("calls are in flight", "['status', 'history', 'waiters'].every((path) => held.join().includes(path))")
+			p.click("#help", "?")
+			p.click("dialog button", "Token…")
+			p.click("dialog button", "Clear token")
+			read[bool](p, "deliver()")
+		}},
+		"withdrawn": {lose: func(p *page, policyFile string) {
+			p.click("#details button", "Evict…") // this dialog names the owner
+			writePolicy(p.t, policyFile, digest(auditorToken), digest("its successor"))
+		}},
+		"permission withdrawn": {keepsStatus: true, lose: func(p *page, policyFile string) {
+			writePolicy(p.t, policyFile, `[read], keys: ["*"]`, `[read], keys: ["orders/*"]`)
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			addr, holder, policyFile := startWithPolicy(t)
+			for _, r := range []lease.AcquireRequest{
+				{Key: "payroll/1", Owner: "secret-owner", TTL: time.Hour, Attributes: map[string]string{"a": "secret-value"}},
+				{Key: "payroll/secret-key", Owner: "o", TTL: time.Hour},
+			} {
+				granted, err := holder.Acquire(t.Context(), r)
+				if err != nil {
+					t.Fatal(err)
+				}
+				attach(t, holder, granted.Record, time.Hour)
+			}
+			p := open(t, "https://"+addr+"/#/activity?events=all", desktop())
+			p.click("#trouble button", "Enter token…")
+			p.press(auditorToken + "\r")
+			p.awaitText("#view", "secret-key")
+			p.goTo("#/leases?key=payroll%2F1")
+			p.awaitText(".by-key", "secret-key")
+			p.awaitText(".epochs", "secret-owner")
+			p.awaitText("#summary", "2 keys")
+
+			tt.lose(p, policyFile)
+			p.awaitText("#trouble button", "Enter token…")
+			p.awaitText("#details", "Unavailable")
+			p.capture("token-" + strings.Fields(name)[0])
+			for _, view := range []string{"leases", "activity", "sessions", "services", "cluster"} {
+				p.goTo("#/" + view + "?events=all&key=payroll%2F1")
+				p.awaitText("#views [aria-current]", strings.ToUpper(view[:1])+view[1:])
+				html := read[string](p, "document.body.outerHTML")
+				if strings.Contains(html, "secret") || !tt.keepsStatus && strings.Contains(html, "2 keys") {
+					t.Errorf("the view %s still has data:\n%s", view, p.text("body"))
+				}
+			}
+
+			// The page works again with a token that may read.
+			writePolicy(t, policyFile, "orders/*", "*")
+			p.goTo("#/leases")
+			polltest.Eventually(t, timeout, "the policy is reloaded", func() bool {
+				return read[bool](p, fmt.Sprintf("fetch('v1/leases', {headers: {Authorization: %s}}).then((r) => r.ok)", quote("Bearer "+token)))
+			})
+			p.click("#help", "?")
+			p.click("dialog button", "Token…")
+			p.press(token + "\r")
+			p.awaitText(".by-key", "secret-owner")
+			p.awaitText("#summary", "2 keys")
+		})
+	}
 }

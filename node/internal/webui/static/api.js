@@ -15,6 +15,20 @@ const STUCK_MS = 1500;
  */
 export const calls = new EventTarget();
 
+/** Has a 'lost' event when the page may no longer show what it has read. */
+export const access = new EventTarget();
+
+/**
+ * Reports the failure to read something again. Do not report a first read: a user can lack a
+ * permission from the start, and would then never see any data.
+ */
+export function reportIfDenied(error) {
+  if (isDenial(error)) access.dispatchEvent(new Event('lost'));
+}
+
+/** Whether a request lacked valid credentials, or a permission. */
+export const isDenial = (error) => error?.status === 401 || error?.status === 403;
+
 /** An error response. */
 export class Rejection extends Error {
   constructor(status, { reason, message, record, metadata }) {
@@ -23,11 +37,6 @@ export class Rejection extends Error {
     this.reason = reason;
     this.record = record;
     this.metadata = metadata;
-  }
-
-  /** Whether the request lacked valid credentials. */
-  get needsToken() {
-    return this.status === 401;
   }
 
   /** Whether a retry would fail in the same way. */
@@ -42,6 +51,7 @@ export function setToken(token) {
   } else {
     sessionStorage.setItem(TOKEN, token);
   }
+  access.dispatchEvent(new Event('lost'));
 }
 
 export const hasToken = () => sessionStorage.getItem(TOKEN) !== null;

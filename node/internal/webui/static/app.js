@@ -4,10 +4,11 @@
 //   the leases  A local copy that all views share. A "watch", a stream of changes, updates it.
 //   the status  The leader and the members, which are polled.
 import { ActivityView } from './activity.js';
+import { access } from './api.js';
 import { showRestore, showTrouble } from './banners.js';
 import { ClusterView } from './cluster.js';
 import { Details } from './details.js';
-import { closeDialogs, promptToken, showHelp } from './dialog.js';
+import { closeConfirmations, closeDialogs, promptToken, showHelp } from './dialog.js';
 import { byId } from './dom.js';
 import { Events } from './events.js';
 import { showFreshness, showLinks, showSummary } from './header.js';
@@ -37,16 +38,12 @@ class App {
   #leases = null;
   #scope = null; // the parameters of the current watch, as a string to compare
   #events = new Events();
-  #status = new StatusPoller({
-    intervalMs: () => STATUS_MS[this.#viewName] ?? STATUS_MS.other,
-    onReplaced: (before, after) => this.#news.announceChanges(before, after),
-    onRead: () => this.#showStatus(),
-  });
+  #status = null;
   #view = null;
   #viewName = '';
   #details = null;
   #detailsKey = '';
-  #news = new News();
+  #news = null;
   #updates = new UpdateThrottle(() => this.#view.update());
 
   start() {
@@ -55,13 +52,31 @@ class App {
       this.#showRoute();
     });
     addEventListener('keydown', (event) => this.#handleShortcut(event));
-    byId('help').addEventListener('click', () => this.#help());
+    byId('help').addEventListener('click', showHelp);
+    access.addEventListener('lost', () => this.#startOver());
     document.addEventListener('visibilitychange', () => {
       if (!document.hidden) this.#status.read();
     });
     setInterval(() => this.#tick(), TICK_MS);
+    this.#startOver();
+  }
+
+  /**
+   * Drops all data, and reads what the current credentials allow. It replaces every object that
+   * has data, so that a late response cannot bring any back.
+   */
+  #startOver() {
+    closeConfirmations();
+    this.#news = new News();
+    this.#status?.close();
+    this.#status = new StatusPoller({
+      intervalMs: () => STATUS_MS[this.#viewName] ?? STATUS_MS.other,
+      onReplaced: (before, after) => this.#news.announceChanges(before, after),
+      onRead: () => this.#showStatus(),
+    });
+    this.#scope = this.#viewName = this.#detailsKey = null; // no route matches these
     this.#showRoute();
-    this.#status.read();
+    this.#showStatus();
   }
 
   /** Renders the current route. */
@@ -162,7 +177,7 @@ class App {
     const watches = [this.#leases, this.#view.watch].filter(Boolean);
     showFreshness(watches, this.#status);
     showSummary(this.#status);
-    showTrouble({ watches, status: this.#status, onEnterToken: () => this.#promptToken() });
+    showTrouble({ watches, status: this.#status, onEnterToken: promptToken });
     this.#news.show();
   }
 
@@ -170,18 +185,6 @@ class App {
     showSummary(this.#status);
     showRestore(this.#status.latest);
     this.#updates.schedule();
-  }
-
-  #promptToken() {
-    promptToken(() => {
-      this.#leases.restart();
-      this.#details?.restart();
-      this.#openView(this.#viewName); // a view can have a watch of its own
-    });
-  }
-
-  #help() {
-    showHelp(() => this.#promptToken());
   }
 
   #handleShortcut(event) {
@@ -196,7 +199,7 @@ class App {
       this.#showRoute();
       this.#view.focus();
     } else if (event.key === '?') {
-      this.#help();
+      showHelp();
     } else if (event.key in views) {
       go({ view: views[event.key] });
     } else {

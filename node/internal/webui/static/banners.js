@@ -1,14 +1,13 @@
 // The banners above the view. status is the cluster's latest status, or null before the first.
-import { Rejection } from './api.js';
+import { isDenial } from './api.js';
 import { byId, h, replaceIfChanged, setText } from './dom.js';
 import { duration } from './format.js';
 import { isUp, leaderlessText, votersOf } from './health.js';
 
 /** Warns, in every view, that a restore keeps the cluster from granting leases. */
 export function showRestore(status) {
-  if (status === null) return;
   // A finished restore is followed by a "hold-off", in which the old cluster's leases expire.
-  const { restoring, hold_off_ms: left } = status;
+  const { restoring, hold_off_ms: left } = status ?? {};
   const banner = byId('restore');
   replaceIfChanged(banner, JSON.stringify([restoring, left > 0]), () => {
     if (!restoring) return [];
@@ -87,9 +86,6 @@ function otherPages(status) {
     .filter((m) => m.healthy && m.api_addr !== location.host)
     .map((m) => [m.id, `${location.protocol}//${m.api_addr}/${location.hash}`]);
 }
-
-const isDenial = (error) =>
-  error instanceof Rejection && (error.needsToken || error.status === 403);
 
 /**
  * Shows the banner that says why data is stale, and what the user can do. watches are the Leases

@@ -173,11 +173,6 @@ export class Details {
     this.element.querySelector('h2').focus();
   }
 
-  restart() {
-    this.#leases.restart();
-    this.#readHistoryAndWaiters();
-  }
-
   close() {
     this.#isClosed = true;
     this.#leases.close();

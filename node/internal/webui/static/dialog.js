@@ -20,6 +20,13 @@ export function closeDialogs() {
   for (const dialog of document.querySelectorAll('dialog')) dialog.close();
 }
 
+/** Closes the dialogs of confirmAction, which show data. The user may be typing in another. */
+export function closeConfirmations() {
+  for (const choices of document.querySelectorAll('dialog .choices')) {
+    choices.closest('dialog').close();
+  }
+}
+
 const button = (text, click, kind = '') =>
   h('button', { type: 'button', class: kind, click }, text);
 
@@ -84,12 +91,11 @@ export function confirmAction(title, introduction, choices, onDone = () => {}) {
   );
 }
 
-/** Prompts for a token, and calls onChange when it is set or cleared. */
-export function promptToken(onChange) {
+/** Prompts for a token, and sets or clears it. */
+export function promptToken() {
   const use = (token) => {
-    setToken(token);
     dialog.close();
-    onChange();
+    setToken(token);
   };
   const input = h('input', { type: 'password', id: 'token', autocomplete: 'off' });
   const submit = (event) => {
@@ -124,7 +130,7 @@ export function promptToken(onChange) {
 }
 
 /** Shows the keyboard shortcuts. */
-export function showHelp(onToken) {
+export function showHelp() {
   const keys = [
     ['/', 'find a key, an owner or an attribute'],
     ['↑ ↓ or k j', 'move between rows'],
@@ -145,7 +151,7 @@ export function showHelp(onToken) {
       { class: 'buttons' },
       button('Token…', () => {
         dialog.close();
-        onToken();
+        promptToken();
       }),
       button('Close', () => dialog.close(), 'primary'),
     ),

@@ -30,8 +30,11 @@ export function showFreshness(watches, status) {
 
 /** Shows the cluster's health, from a StatusPoller. */
 export function showSummary({ latest: status, clock, error }) {
-  if (status === null) return;
   const summary = byId('summary');
+  if (status === null) {
+    replaceIfChanged(summary, '', () => []);
+    return;
+  }
   summary.classList.toggle('old', error !== null || clock.isStale);
   if (clock.isStale) {
     replaceIfChanged(summary, 'stale', () => [h('span', {}, 'cluster status unknown')]);

@@ -1,4 +1,5 @@
 // The browser's copy of the leases, from which the views are drawn.
+import { reportIfDenied } from './api.js';
 import { ClusterClock } from './clock.js';
 import { LeaseRows, NO_SESSION } from './leaserows.js';
 import { PagedListing } from './pagedlisting.js';
@@ -47,14 +48,12 @@ export class Leases {
   #newRows = null; // collects a new listing, which replaces #rows when it is complete
   #pagedListing = null; // in progress, in large mode
   #prefix;
-  #key;
   #watch;
   #handlers;
 
   constructor({ prefix = '', key = '', withFree }, handlers) {
     this.#handlers = handlers;
     this.#prefix = prefix;
-    this.#key = key;
     this.sessions = new Sessions(key);
     this.withFree = withFree;
     this.#watch = new Watch(
@@ -73,11 +72,6 @@ export class Leases {
 
   get(key) {
     return this.#rows.get(key);
-  }
-
-  restart() {
-    this.sessions = new Sessions(this.#key);
-    this.#watch.restart();
   }
 
   close() {
@@ -135,6 +129,7 @@ export class Leases {
 
   #interrupt(state) {
     this.watchState = state;
+    if (this.isListed || this.#rows.size > 0) reportIfDenied(state.error);
     this.#handlers.onChange();
   }
 

@@ -1,3 +1,4 @@
+import { reportIfDenied } from './api.js';
 import { ClusterClock } from './clock.js';
 import { duration } from './format.js';
 
@@ -55,6 +56,7 @@ export class Polled {
       this.#clock.set(0);
     } catch (error) {
       this.error = error;
+      if (this.value !== null) reportIfDenied(error);
       if (error.isFinal && this.#dueAt > 0) this.#dueAt = began + DENIED_MS;
     }
     this.#isReading = false;

@@ -1,4 +1,4 @@
-import { get } from './api.js';
+import { get, reportIfDenied } from './api.js';
 import { ClusterClock } from './clock.js';
 
 /** The status polling interval after an error, or while there is no leader. */
@@ -15,9 +15,16 @@ export class StatusPoller {
   clock = new ClusterClock();
   #handlers;
   #timer = 0;
+  #isClosed = false;
 
   constructor(handlers) {
     this.#handlers = handlers;
+  }
+
+  /** Stops polling, and ignores the responses that are still to come. */
+  close() {
+    this.#isClosed = true;
+    clearTimeout(this.#timer);
   }
 
   /** Reads the cluster's status now, and schedules the next read. */
@@ -26,12 +33,15 @@ export class StatusPoller {
     const before = this.latest;
     try {
       this.latest = await get('v1/status');
+      if (this.#isClosed) return;
       this.clock.set(this.latest.now_ms);
       this.error = null;
       if (before !== null) this.#handlers.onReplaced(before, this.latest);
     } catch (error) {
       this.error = error;
+      if (this.latest !== null && !this.#isClosed) reportIfDenied(error);
     }
+    if (this.#isClosed) return;
     clearTimeout(this.#timer); // another call may have set it during the await
     const hasLeader = this.error === null && this.latest.leader !== '';
     const delay = hasLeader ? this.#handlers.intervalMs() : STATUS_RETRY_MS;

@@ -1,4 +1,4 @@
-import { get } from './api.js';
+import { get, isDenial } from './api.js';
 import { DENIED_MS } from './polled.js';
 
 /** The pause between requests, which count against the rate quota of the user's identity. */
@@ -43,7 +43,7 @@ export class TtlFinder {
         this.#onFound();
       } catch (error) {
         // A denial may end with a new token or permission.
-        const isDenied = error.status === 401 || error.status === 403;
+        const isDenied = isDenial(error);
         row.isTtlLost = error.isFinal && !isDenied;
         pause = isDenied ? DENIED_MS : RETRY_MS;
       }
