@@ -223,7 +223,7 @@ func TestReleaseTo(t *testing.T) {
 		}, i.run(release...), "without waiters")
 		assert.True(t, strings.HasPrefix(i.run(append(release, "-o", "json")...).stdout, `{"error":{"reason":"NOT_WAITING",`), "reason")
 		for _, bad := range []string{" ", strings.Repeat("o", 257)} {
-			got := i.run("release", "k", "--owner", "first", "--epoch", "1", "--owner-has-stopped", "--to", bad)
+			got := i.run("release", "k", "--owner", "first", "--epoch", "1", "--owner-has-stopped", "--to", bad, "--literal")
 			if got.code != exitUsage || !strings.Contains(got.stderr, "to ") || !strings.Contains(got.stderr, "256 bytes") {
 				t.Errorf("release --to %q = %+v, want a usage error with the limit", bad, got)
 			}

@@ -37,7 +37,7 @@ func TestLockIsTransparent(t *testing.T) {
 		"signals to all":         observeSignals(processTree),
 		"exit status":            observeExitStatus,
 		"inheritance":            observeInheritance,
-		"script without #!":      observePlainScript,
+		"script without shebang": observePlainScript,
 		"job control":            observeJobControl,
 	} {
 		t.Run(name, func(t *testing.T) {
