@@ -25,6 +25,7 @@ func Table() []Mutant {
 		journals(),
 		holders(),
 		databases(),
+		localCopies(),
 		health(),
 		waits(),
 		failovers(),

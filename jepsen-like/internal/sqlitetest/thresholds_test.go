@@ -35,6 +35,7 @@ func lowThresholds() []mutants.Edit {
 			Old:  "for offset := int64(0); offset < f.Size; offset += partBytes {",
 			New:  "for offset, partBytes := int64(0), min(partBytes, 1<<10+f.Size/4); offset < f.Size; offset += partBytes {",
 		},
+		lower("internal/local/reset.go", "resetBytes", "8 << 20", "64 << 10"),
 		lower("cache.go", "minCachedBytes", "256 << 10", "0"),
 		lower("tenant.go", "minGarbageMarkers", "16", "2"),
 		lower("maintenance.go", "deletionInterval", "10 * time.Second", "time.Second"),

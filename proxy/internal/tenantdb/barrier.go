@@ -59,6 +59,7 @@ func (d *Database) requestUpload() *upload {
 	if err != nil {
 		d.fail(err)
 	}
+	d.noteWALSize(state)
 	switch {
 	case d.usable.Err() != nil:
 		return newUpload() // this upload never runs, so its barrier never passes

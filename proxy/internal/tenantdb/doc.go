@@ -33,6 +33,7 @@
 //	database.go       an open database, and closing it
 //	upload.go         its uploads
 //	barrier.go        waiting for them
+//	wal.go            keeping its write-ahead log small
 //	maintenance.go    merging its uploads, and deleting the objects that are no longer needed
 //	cache.go          keeping and prefetching stored files
 //	standby.go        prefetching the only key of a service all the time

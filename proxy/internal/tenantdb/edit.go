@@ -3,6 +3,7 @@ package tenantdb
 import (
 	"cmp"
 	"context"
+	"errors"
 	"os"
 	"slices"
 
@@ -13,6 +14,10 @@ import (
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/local"
 )
+
+// ErrUnused means that a command has never read the database of its [Edit], so it may have changed another file.
+var ErrUnused = errors.New("the command has never read the tenant's database through SQLite; " +
+	`have it open $LEASENODE_DATABASE, or name its fixed path in --sqlite-link; to copy the database, use "leasenode database export"`)
 
 // Edit is a local copy of a tenant's database for "leasenode database exec". Its commits are stored together, or not at
 // all. It is not safe for concurrent use.
@@ -60,7 +65,7 @@ func (e *Edit) restore(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	e.copy = local.NewCopy(dir, e.tenant.store.epoch(e.held.Epoch()), e.chain[len(e.chain)-1].Version)
+	e.copy = local.NewCopy(dir, e.tenant.store.epoch(e.held.Epoch()), r.restored)
 	_, err = e.copy.Attach(ctx)
 	return err
 }
@@ -72,17 +77,20 @@ func (e *Edit) Path() string { return e.copy.Path() }
 func (e *Edit) Run(ctx context.Context, command func() error) error {
 	done := make(chan struct{})
 	var assisting errgroup.Group
-	assisting.Go(func() error { return e.copy.AssistCheckpoints(ctx, done) })
+	assisting.Go(func() error { return e.copy.RunCheckpoints(ctx, done) })
 	err := command()
 	close(done)
 	return cmp.Or(err, assisting.Wait())
 }
 
 // Store stores the commits so far in one upload, and reports whether there were any. It may be called only once. After
-// [lease.ErrOutcomeUnknown], the tenant may have them all.
+// [lease.ErrOutcomeUnknown], the tenant may have them all. It returns [ErrUnused] if nothing has read the database.
 func (e *Edit) Store(ctx context.Context) (changed bool, err error) {
 	if err := cmp.Or(e.copy.Verify(), e.link.verify()); err != nil {
 		return false, err
+	}
+	if !e.copy.Used() {
+		return false, ErrUnused
 	}
 	f, changed, err := e.copy.Capture(ctx)
 	if !changed {

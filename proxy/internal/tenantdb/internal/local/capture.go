@@ -43,10 +43,11 @@ const (
 // show that: a process that is killed in a commit can leave valid frames that SQLite ignores. See
 // docs/internals/proxy.md.
 func (c *Copy) Capture(ctx context.Context) (f catalog.File, found bool, err error) {
+	defer c.lockCaptures()()
 	if err := c.capture(ctx); err != nil || len(c.pending) == 0 {
 		return f, false, err
 	}
-	if err := c.mergePending(ctx); err != nil { // [Copy.Checkpoint] captures too
+	if err := c.mergePending(ctx, 0); err != nil { // [Copy.Checkpoint] captures too
 		return f, false, err
 	}
 	f = c.pending[0]
@@ -57,16 +58,31 @@ func (c *Copy) Capture(ctx context.Context) (f catalog.File, found bool, err err
 // maxPending limits the files that mergePending opens.
 const maxPending = 64
 
-func (c *Copy) mergePending(ctx context.Context) error {
-	if len(c.pending) == 1 {
+// limitPending merges pending files if there are too many. It leaves out each of the oldest that is larger than the rest
+// together, so that a long migration does not merge the same pages over and over.
+func (c *Copy) limitPending(ctx context.Context) error {
+	if len(c.pending) < maxPending {
 		return nil
 	}
-	merged, err := c.Merge(ctx, c.pending)
+	first := 0
+	for first < maxPending/2 && c.pending[first].Size > catalog.Bytes(c.pending[first+1:]) {
+		first++
+	}
+	return c.mergePending(ctx, first)
+}
+
+// mergePending merges the pending files from the index first on.
+func (c *Copy) mergePending(ctx context.Context, first int) error {
+	inputs := c.pending[first:]
+	if len(inputs) == 1 {
+		return nil
+	}
+	merged, err := c.Merge(ctx, inputs)
 	if err != nil {
 		return err
 	}
-	c.RemoveFiles(c.pending)
-	c.pending = []catalog.File{merged}
+	c.RemoveFiles(inputs)
+	c.pending = append(c.pending[:first], merged)
 	return nil
 }
 
@@ -105,10 +121,7 @@ func (c *Copy) capture(ctx context.Context) error {
 	c.version = f.Version
 	c.pending = append(c.pending, f)
 	// This fails if something has replaced the files that were just read.
-	if err := c.verify(c.Path(), c.walPath()); err != nil || len(c.pending) < maxPending {
-		return err
-	}
-	return c.mergePending(ctx)
+	return c.verify(c.Path(), c.walPath())
 }
 
 // hasNewCommits reports whether the WAL has changed since c.captured, other than by merely restarting. If captured
@@ -191,10 +204,18 @@ func (s *pageSource) frameOffset(frame int) int64 {
 }
 
 func (s *pageSource) readHeader(frame int) (frameHeader, error) {
-	var header frameHeader
-	section := io.NewSectionReader(s.wal, s.frameOffset(frame), frameHeaderBytes)
-	if err := binary.Read(section, binary.BigEndian, &header); err != nil {
+	var data [frameHeaderBytes]byte
+	if _, err := s.wal.ReadAt(data[:], s.frameOffset(frame)); err != nil {
 		return frameHeader{}, err
+	}
+	return s.parseHeader(frame, data[:])
+}
+
+func (s *pageSource) parseHeader(frame int, data []byte) (frameHeader, error) {
+	field := func(i int) uint32 { return binary.BigEndian.Uint32(data[4*i:]) }
+	header := frameHeader{
+		Page: field(0), Commit: field(1),
+		Salts: [2]uint32{field(2), field(3)}, Checksum: [2]uint32{field(4), field(5)},
 	}
 	// After a large ROLLBACK TO, SQLite 3.40 commits frames whose salts are zero. Those are valid too.
 	unsalted := header.Salts == [2]uint32{}
@@ -225,9 +246,13 @@ func (s *pageSource) readPage(number uint32, page []byte) error {
 		_, err := s.wal.ReadAt(page, offset)
 		return err
 	}
-	n, err := s.database.ReadAt(page, int64(number-1)*s.state.pageSize())
+	return readPages(s.database, page, int64(number-1)*s.state.pageSize())
+}
+
+func readPages(database *os.File, pages []byte, offset int64) error {
+	n, err := database.ReadAt(pages, offset)
 	if errors.Is(err, io.EOF) { // the file can end early, because SQLite need not write unused pages
-		clear(page[n:])
+		clear(pages[n:])
 		return nil
 	}
 	return err

@@ -1,6 +1,7 @@
 package local
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"time"
@@ -16,24 +17,56 @@ import (
 const (
 	// checkpointSteps is enough for a reader to catch up, and to retry twice if commits have come in between.
 	checkpointSteps = 4
-	// maxWALBytes is the size at which a checkpoint takes the write lock, if the application commits without a pause.
+	// maxWALBytes is the size at which a checkpoint takes the write lock, if no reset has succeeded; see reset.go.
 	maxWALBytes = 256 << 20
 	// longestBusySleep is the most that SQLite sleeps between two attempts at a lock.
 	longestBusySleep = 100 * time.Millisecond
 )
 
 // Checkpoint copies the WAL to the database, and reports whether the next commit can restart it. That needs a moment
-// in which the application has no transaction open. After an error, the copy can only be closed.
+// in which the application has no transaction open, and it makes one if the WAL is too large. After an error, the copy
+// can only be closed.
 func (c *Copy) Checkpoint(ctx context.Context) (complete bool, err error) {
-	began := c.captured
+	defer c.lockCaptures()()
+	return c.checkpoint(ctx)
+}
+
+func (c *Copy) checkpoint(ctx context.Context) (complete bool, err error) {
+	began, err := c.State()
+	if err != nil {
+		return false, err
+	}
+	if err := c.limitPending(ctx); err != nil {
+		return false, err
+	}
 	complete, err = c.catchUp(ctx)
 	complete = complete && !c.isWALInUse()
-	overgrown := c.captured.walBytes() > c.maxWALBytes
-	heldBackByReader := c.checkpointedFrames() < began.WALFrames()
-	if err != nil || complete || !overgrown || heldBackByReader {
+	current, checkpointed, stateErr := c.checkpointedState()
+	heldBackByReader := current.salts() == began.salts() && checkpointed < began.WALFrames()
+	if err := cmp.Or(err, stateErr); err != nil || heldBackByReader || time.Now().Before(c.nextPause) {
 		return complete, err
 	}
 
+	paused := time.Now()
+	defer func() { c.nextPause = time.Now().Add(pauseRatio * time.Since(paused)) }()
+	if c.IsOvergrown(current) {
+		attempts := resetLockAttempts
+		if current == c.limited { // a transaction is open, and may be for long
+			attempts = 1
+		}
+		done, err := c.reset(ctx, attempts)
+		if done || err != nil {
+			return done, err
+		}
+	}
+	if complete || current.walBytes() <= c.maxWALBytes {
+		return complete, nil
+	}
+	return c.catchUpWithWriteLock(ctx)
+}
+
+// catchUpWithWriteLock is the last resort: for transactions that overlap or are very large, and outside Linux.
+func (c *Copy) catchUpWithWriteLock(ctx context.Context) (complete bool, err error) {
 	writer := connect(c.Path())
 	defer writer.Close()
 	if err := lockEagerly(writer); err != nil {
@@ -58,8 +91,19 @@ func (c *Copy) isWALInUse() bool {
 func (c *Copy) catchUp(ctx context.Context) (complete bool, err error) {
 	idle := connect(c.Path())
 	defer func() { _ = idle.Close() }()
+	if _, err := idle.Exec("BEGIN"); err != nil { // for the first step to end
+		return false, unlessBusy(err)
+	}
 	for step := 0; step < checkpointSteps && !complete; step++ {
-		checkpointed, err := c.checkpointAndRead(idle)
+		checkpointed := 0
+		err := c.verifyAround(func() error {
+			if err := c.endReadAndCheckpoint(idle); err != nil {
+				return err
+			}
+			checkpointed = c.checkpointedFrames()
+			_, err := idle.Exec(beginRead)
+			return err
+		})
 		if err != nil {
 			return false, unlessBusy(err)
 		}
@@ -68,34 +112,34 @@ func (c *Copy) catchUp(ctx context.Context) (complete bool, err error) {
 		}
 		complete = checkpointed == c.captured.WALFrames()
 		c.reader, idle = idle, c.reader
-		if _, err := idle.Exec("ROLLBACK"); err != nil {
-			return false, err
+	}
+	return complete, unlessBusy(c.verifyAround(func() error { return c.endReadAndCheckpoint(idle) }))
+}
+
+// endReadAndCheckpoint checkpoints all that the end of a read transaction allows. The application's automatic checkpoint
+// would otherwise do so later, after which the whole file would have to be verified.
+func (c *Copy) endReadAndCheckpoint(db *sql.DB) error {
+	if _, err := db.Exec("ROLLBACK"); err != nil {
+		return err
+	}
+	return c.runCheckpoint(db)
+}
+
+// runCheckpoint runs a checkpoint or, if the application has begun one first, waits briefly for that.
+func (c *Copy) runCheckpoint(db *sql.DB) error {
+	const step, longestStart, longestWait = 200 * time.Microsecond, 2 * time.Millisecond, 100 * time.Millisecond
+	for waited := time.Duration(0); ; waited += step {
+		var isTaken bool
+		var frames int
+		if err := db.QueryRow("PRAGMA wal_checkpoint(PASSIVE)").Scan(&isTaken, &frames, &frames); err != nil || !isTaken {
+			return err
 		}
+		isCopying := c.indexField(backfillAttemptedOffset) > c.checkpointedFrames()
+		if waited >= longestWait || (waited >= longestStart && !isCopying) {
+			return nil
+		}
+		sleepInKernel(step)
 	}
-	return complete, nil
-}
-
-// checkpointAndRead returns how many frames were checkpointed before the read transaction of db began.
-func (c *Copy) checkpointAndRead(db *sql.DB) (frames int, err error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if _, err := db.Exec("PRAGMA wal_checkpoint(PASSIVE)"); err != nil {
-		return 0, err
-	}
-	frames = c.checkpointedFrames()
-	if _, err := db.Exec(beginRead); err != nil {
-		return 0, err
-	}
-	return frames, c.noteCheckpointLocked()
-}
-
-// noteCheckpointLocked accepts the changes to the database file so far; see isOverwrittenLocked.
-func (c *Copy) noteCheckpointLocked() error {
-	info, err := c.database.Stat()
-	if err == nil {
-		c.files[c.Path()] = info
-	}
-	return err
 }
 
 // ApplicationCheckpoints reports whether the application is in a checkpoint. In any mode but PASSIVE, that waits for a
@@ -108,40 +152,46 @@ func (c *Copy) AssistCheckpoint(ctx context.Context) error {
 	if !c.ApplicationCheckpoints() {
 		return nil
 	}
+	defer c.lockCaptures()()
+	if err := c.limitPending(ctx); err != nil {
+		return err
+	}
 	if _, err := c.catchUp(ctx); err != nil || !c.ApplicationCheckpoints() {
 		return err
 	}
-	return c.pauseReader(ctx)
+	// A checkpoint waits for the lock of one group of readers, and does not notice if that group has caught up. Every
+	// new reader can join the same group.
+	return c.withoutReader(ctx, func() error {
+		const step = 5 * time.Millisecond
+		for paused := time.Duration(0); paused <= longestBusySleep+2*step && c.ApplicationCheckpoints(); paused += step {
+			time.Sleep(step)
+		}
+		return nil
+	})
 }
 
-// pauseReader ends the read transaction for longestBusySleep.
+// withoutReader ends the read transaction while it calls f, or does nothing if a checkpoint is copying frames.
 //
-// A checkpoint waits for the lock of one group of readers, and does not notice if that group has caught up. Every new
-// reader can join the same group. Meanwhile, the lock of the database protects the WAL: nothing more can be
-// checkpointed, and all that has been is captured.
-func (c *Copy) pauseReader(ctx context.Context) error {
-	unlock, locked := lockShared(c.index, databaseLockOffset)
-	if !locked {
+// Meanwhile, the lock of the database protects the WAL: nothing more can be checkpointed, and all that has been is
+// captured.
+func (c *Copy) withoutReader(ctx context.Context, f func() error) error {
+	if !setLock(c.index, sharedLock, databaseLockRange()) {
 		return nil
 	}
-	defer unlock()
-	c.mu.Lock()
-	err := c.noteCheckpointLocked()
-	c.mu.Unlock()
-	if err != nil {
+	defer setLock(c.index, noLock, allLocksRange())
+	if err := c.verifyContent(); err != nil {
 		return err
 	}
 	if _, err := c.reader.Exec("ROLLBACK"); err != nil {
 		return err
 	}
-	const step = 5 * time.Millisecond
-	for paused := time.Duration(0); paused <= longestBusySleep+2*step && c.ApplicationCheckpoints(); paused += step {
-		time.Sleep(step)
+	if err := f(); err != nil {
+		return err
 	}
 	for ctx.Err() == nil {
 		_, err := c.reader.Exec(beginRead)
 		if err == nil {
-			return c.capture(ctx)
+			return cmp.Or(c.capture(ctx), c.verifyContent())
 		}
 		if !isBusy(err) { // it is busy while another connection repairs the index
 			return err
@@ -151,19 +201,26 @@ func (c *Copy) pauseReader(ctx context.Context) error {
 	return context.Cause(ctx)
 }
 
-// AssistCheckpoints calls [Copy.AssistCheckpoint] until done is ready or ctx ends. It is for a copy whose
-// commits are not being uploaded yet.
-func (c *Copy) AssistCheckpoints(ctx context.Context, done <-chan struct{}) error {
-	for {
+// RunCheckpoints calls [Copy.LimitWAL] and [Copy.AssistCheckpoint] until done is ready or ctx ends. It is for a copy
+// whose commits are not being uploaded yet.
+func (c *Copy) RunCheckpoints(ctx context.Context, done <-chan struct{}) error {
+	for assisted := time.Now(); ; {
 		select {
 		case <-done:
 			return nil
 		case <-ctx.Done():
 			return context.Cause(ctx)
-		case <-time.After(2 * longestBusySleep):
+		case <-time.After(WatchInterval):
+		}
+		if _, err := c.LimitWAL(ctx); err != nil {
+			return err
+		}
+		if time.Since(assisted) < 2*longestBusySleep {
+			continue
 		}
 		if err := c.AssistCheckpoint(ctx); err != nil {
 			return err
 		}
+		assisted = time.Now()
 	}
 }

@@ -57,7 +57,7 @@ func TestCaptureGivesOneFileAfterManyCheckpoints(t *testing.T) {
 	for range maxPending + 10 {
 		r.exec("INSERT INTO t VALUES (randomblob(3000))")
 		r.checkpoint()
-		require.Less(t, len(r.copy.pending), maxPending)
+		require.Less(t, len(r.copy.pending), maxPending+checkpointSteps)
 	}
 	r.compare()
 	require.Len(t, r.chain, 1)

@@ -38,36 +38,51 @@ const Descriptors = 6
 // beginRead starts a read transaction. BEGIN alone takes no lock until something is read.
 const beginRead = "BEGIN; PRAGMA schema_version"
 
-// Copy is the database of one epoch. After [Copy.Attach], one goroutine may call Capture and Checkpoint, and another
-// BlockWriters. The other methods are then safe for concurrent use until Close.
+// Copy is the database of one epoch. After [Copy.Attach], one goroutine may call BlockWriters, and the other methods
+// are safe for concurrent use until Close.
 type Copy struct {
 	Dir
-	epoch           catalog.Epoch
-	database, index *os.File // db.sqlite and db.sqlite-shm, for reading them without SQLite
-	maxWALBytes     int64
+	epoch                   catalog.Epoch
+	database, index         *os.File               // db.sqlite and db.sqlite-shm, for using them without SQLite
+	files                   map[string]os.FileInfo // the three files as they were attached, by path
+	resetBytes, maxWALBytes int64
 
-	reader *sql.DB // always has a read transaction open, which began before the uncaptured commits; see checkpoint.go
 	writer *sql.DB // never writes, but holds the write lock from BlockWriters to Close; nil before then
 
+	unused       activity // before the application has read anything
+	used         atomic.Bool
+	walFileBytes atomic.Int64 // when last seen
+
+	// capturing is a mutex for the next fields. Its holder may sleep, which a simulation allows only with a channel.
+	capturing chan struct{}
+	reader    *sql.DB // always has a read transaction open, which began before the uncaptured commits; see checkpoint.go
 	// These record how far [Copy.Capture] has got.
 	captured  State           // the state that version has
 	lastFrame frameHeader     // the last frame of the WAL in that state
 	version   catalog.Version // of the last LTX file, or else the one that was restored
 	pending   []catalog.File  // the files that Capture has not returned yet
+	// These limit the effort for a WAL that is too large.
+	limited   State     // after the last checkpoint of [Copy.LimitWAL]
+	limitedAt time.Time // when that ended
+	nextPause time.Time // the application is not paused again before then
 
-	unused activity // before the application has read anything
-	used   atomic.Bool
-
-	mu    sync.RWMutex           // is held during a checkpoint
-	files map[string]os.FileInfo // what verify() expects of the three files, by path
+	mu   sync.Mutex // is held during a checkpoint
+	file verifiedFile
 }
 
-// NewCopy returns the copy that an epoch has restored to dir, with the version origin. It takes over dir.
-func NewCopy(dir Dir, epoch catalog.Epoch, origin catalog.Version) *Copy {
+// NewCopy returns the copy that an epoch has restored to dir. It takes over dir and origin, which is zero for a new
+// database.
+func NewCopy(dir Dir, epoch catalog.Epoch, origin Restored) *Copy {
 	return &Copy{
-		Dir: dir, epoch: epoch, version: origin, maxWALBytes: maxWALBytes,
-		files: map[string]os.FileInfo{}, reader: connect(dir.Path()),
+		Dir: dir, epoch: epoch, version: origin.Version, resetBytes: resetBytes, maxWALBytes: maxWALBytes,
+		files: map[string]os.FileInfo{}, reader: connect(dir.Path()), capturing: make(chan struct{}, 1),
+		file: verifiedFile{checksums: origin.checksums},
 	}
+}
+
+func (c *Copy) lockCaptures() (unlock func()) {
+	c.capturing <- struct{}{}
+	return func() { <-c.capturing }
 }
 
 // Attach turns WAL mode on, and begins to follow the commits. It returns the state that needs no upload.
@@ -119,16 +134,23 @@ func (c *Copy) attach() (err error) {
 	if err != nil {
 		return err
 	}
-	c.index, err = os.Open(c.indexPath())
+	c.index, err = os.OpenFile(c.indexPath(), os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
 	c.unused = c.readActivity()
+	c.walFileBytes.Store(c.files[c.walPath()].Size())
 
 	state, err := c.State()
-	isBlank := state.isSettled() && state.WALFrames() == 1 && state.pages() == 1 && userVersion == 0
-	if err != nil || (c.version.IsZero() && !isBlank) {
+	if err != nil {
 		return err
+	}
+	if err := c.beginVerifying(state); err != nil {
+		return err
+	}
+	isBlank := state.isSettled() && state.WALFrames() == 1 && state.pages() == 1 && userVersion == 0
+	if c.version.IsZero() && !isBlank {
+		return nil
 	}
 	return c.skipTo(state)
 }
@@ -159,71 +181,6 @@ func makeFirstCommit(db *sql.DB) (userVersion int, err error) {
 	}
 	_, err = db.Exec(fmt.Sprintf("PRAGMA user_version = %d; COMMIT", userVersion))
 	return userVersion, err
-}
-
-// ErrBypassed means that the application has written to a place from which no commit is captured.
-var ErrBypassed = errors.New("the application must change only the latest file that it was given, " +
-	"and only through SQLite, in WAL mode with shared memory")
-
-// Verify fails if the application's commits are certain to be missed.
-func (c *Copy) Verify() error {
-	if !c.used.Load() {
-		if err := c.verifyUnused(); err != nil {
-			return err
-		}
-	}
-	return c.verify(c.Path(), c.walPath(), c.indexPath())
-}
-
-// Used reports whether the application has ever read the database through the WAL index. If not, it either needs no
-// database, or uses another file.
-func (c *Copy) Used() bool {
-	if !c.used.Load() && c.readActivity() != c.unused {
-		c.used.Store(true)
-	}
-	return c.used.Load()
-}
-
-// verifyUnused looks for the commits of an application that does not use the WAL index.
-func (c *Copy) verifyUnused() error {
-	wal, err := os.Stat(c.walPath()) // first, because an ordinary connection reads before it writes
-	if err != nil || c.Used() {
-		return err
-	}
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	if hasChanged(c.files[c.walPath()], wal) {
-		return fmt.Errorf("%s was written without its index; %w", c.walPath(), ErrBypassed)
-	}
-	return nil
-}
-
-func hasChanged(before, now os.FileInfo) bool {
-	return now.Size() != before.Size() || !now.ModTime().Equal(before.ModTime())
-}
-
-func (c *Copy) verify(paths ...string) error {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	for _, path := range paths {
-		current, err := os.Stat(path)
-		if err != nil {
-			return err
-		}
-		replaced := !os.SameFile(current, c.files[path])
-		overwritten := path == c.Path() && c.isOverwrittenLocked(current)
-		if replaced || overwritten {
-			return fmt.Errorf("%s was replaced, overwritten or touched; %w", path, ErrBypassed)
-		}
-	}
-	return nil
-}
-
-// isOverwrittenLocked detects an application that saves the whole database file, or copies a template over it.
-// SQLite writes to that file only in checkpoints, and this package updates c.files after its own. So unless the
-// application has begun a checkpoint, the file must be unchanged.
-func (c *Copy) isOverwrittenLocked(current os.FileInfo) bool {
-	return hasChanged(c.files[c.Path()], current) && !c.hasBegunCheckpoint()
 }
 
 // BlockWriters waits for a write transaction in progress, and prevents others until Close.
@@ -279,6 +236,7 @@ func (c *Copy) Keep(dir Dir) error {
 
 // HasCommits reports whether the application has committed since the last [Copy.Capture], or may have.
 func (c *Copy) HasCommits() bool {
+	defer c.lockCaptures()()
 	current, err := c.State()
 	return err != nil || len(c.pending) > 0 || c.hasNewCommits(current)
 }

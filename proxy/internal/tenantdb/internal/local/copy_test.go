@@ -27,7 +27,7 @@ func newDir(t *testing.T) Dir {
 func openNew(t *testing.T) *Copy { return attachNew(t, newDir(t)) }
 
 func attachNew(t *testing.T, dir Dir) *Copy {
-	c := NewCopy(dir, catalog.Epoch{Generation: 1, Lease: 1}, catalog.Version{})
+	c := NewCopy(dir, catalog.Epoch{Generation: 1, Lease: 1}, Restored{})
 	_, err := c.Attach(t.Context())
 	require.NoError(t, err)
 	return c

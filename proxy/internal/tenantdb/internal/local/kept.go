@@ -33,7 +33,7 @@ func (d Dir) Rescue(parent string, chain []catalog.File) (path string, err error
 	lost := func(_ context.Context, f catalog.File, _ objects.Range, _ func([]byte) error) error {
 		return fmt.Errorf("%s is missing or corrupt", FileName(f))
 	}
-	if err := kept.Restore(context.Background(), Restoration{Chain: chain, Fetch: lost}); err != nil {
+	if _, err := kept.Restore(context.Background(), Restoration{Chain: chain, Fetch: lost}); err != nil {
 		return string(kept), err
 	}
 	return kept.Path(), nil // the files stay too, because they can be put back into the store

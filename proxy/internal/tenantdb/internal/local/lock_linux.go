@@ -2,6 +2,7 @@ package local
 
 import (
 	"os"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -9,10 +10,12 @@ import (
 // Locks of an open file description are independent of the POSIX locks that SQLite takes in this process.
 const testLock = unix.F_OFD_GETLK
 
-// lockShared takes a shared lock on a byte of a file, unless that has an exclusive one.
-func lockShared(file *os.File, offset int64) (unlock func(), ok bool) {
-	set := func(kind int16) error {
-		return unix.FcntlFlock(file.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: kind, Start: offset, Len: 1})
-	}
-	return func() { _ = set(unix.F_UNLCK) }, set(unix.F_RDLCK) == nil
+// setLock replaces this descriptor's lock on a range of a file, and reports false if another lock conflicts with that.
+func setLock(file *os.File, kind lockKind, r lockRange) bool {
+	types := [...]int16{noLock: unix.F_UNLCK, sharedLock: unix.F_RDLCK, exclusiveLock: unix.F_WRLCK}
+	return unix.FcntlFlock(file.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: types[kind], Start: r.start, Len: r.length}) == nil
 }
+
+// sleepInKernel waits for another process. Unlike [time.Sleep], it also ends in a simulation whose clock has stopped
+// because a goroutine waits for a mutex.
+func sleepInKernel(d time.Duration) { _ = unix.Nanosleep(new(unix.NsecToTimespec(int64(d))), nil) }

@@ -53,7 +53,7 @@ func TestAssistCheckpointDoesNotStarveIt(t *testing.T) {
 	_, err = other.Exec("ROLLBACK")
 	require.NoError(t, err)
 	require.NoError(t, r.copy.AssistCheckpoint(t.Context()))
-	require.NoError(t, r.copy.AssistCheckpoints(t.Context(), done))
+	require.NoError(t, r.copy.RunCheckpoints(t.Context(), done))
 	require.Zero(t, <-busy)
 	r.exec("INSERT INTO t VALUES ('b')")
 	require.NoError(t, r.copy.Verify())

@@ -13,5 +13,3 @@ func isOwnDirectory(fs.DirEntry) bool { return false }
 func isOwnFile(string) bool { return false }
 
 func isLocked(*os.File, int64) bool { return false }
-
-func lockShared(*os.File, int64) (unlock func(), ok bool) { return nil, false }

@@ -7,13 +7,15 @@ import (
 	"encoding/binary"
 	"errors"
 	"io/fs"
+	"math/rand/v2"
 	"os"
 )
 
 // SQLite commits by appending "frames", each with one changed page, to its write-ahead log (WAL). The WAL index says
-// how many frames are committed. This file accesses that index directly, without SQLite, for two purposes:
+// how many frames are committed. This file accesses that index directly, without SQLite, for three purposes:
 //
 //   - [State] reads its header, to notice commits cheaply.
+//   - [Copy.reset] takes its locks, to empty the WAL of an application that never pauses.
 //   - [invalidate] destroys it, to lock the application out of a database that this replica has given up.
 
 // The WAL index is the "-shm" file that all connections share. Different versions of SQLite can use it at the
@@ -27,6 +29,8 @@ const (
 	checksumOffset          = 40  // the checksum of the header itself
 	backfillOffset          = 96  // how many frames a checkpoint has copied to the database
 	readMarksEnd            = 120 // the read marks say how many frames each group of readers uses
+	unusedReadMark          = 0xffffffff
+	writeLockOffset         = 120
 	checkpointLockOffset    = 121
 	databaseLockOffset      = 123 // read lock 0, for readers of only the database; a checkpoint must exclude them
 	walReadLocks            = 4   // they follow that one
@@ -34,6 +38,25 @@ const (
 	// The index consists of blocks. The second half of each is a hash table, by which SQLite finds a page's frames.
 	blockBytes     = 32 << 10
 	hashTableBytes = blockBytes / 2
+)
+
+// lockRange is one or more locks of the index.
+type lockRange struct{ start, length int64 }
+
+// writerLocksRange has the locks for writing and for checkpointing.
+func writerLocksRange() lockRange  { return lockRange{start: writeLockOffset, length: 2} }
+func databaseLockRange() lockRange { return lockRange{start: databaseLockOffset, length: 1} }
+func walReadLocksRange() lockRange {
+	return lockRange{start: databaseLockOffset + 1, length: walReadLocks}
+}
+func allLocksRange() lockRange { return lockRange{start: writeLockOffset, length: 8} }
+
+type lockKind uint8
+
+const (
+	noLock lockKind = iota
+	sharedLock
+	exclusiveLock
 )
 
 // State identifies a version of the database. It changes with every commit, before any connection can see that
@@ -80,6 +103,22 @@ func (s State) salts() [2]uint32 {
 	return [2]uint32{binary.BigEndian.Uint32(s[saltsOffset:]), binary.BigEndian.Uint32(s[saltsOffset+4:])}
 }
 
+// restarted returns the state of the same database with an empty WAL.
+func (s State) restarted() State {
+	binary.NativeEndian.PutUint32(s[framesOffset:], 0)
+	binary.BigEndian.PutUint32(s[saltsOffset:], s.salts()[0]+1)
+	binary.BigEndian.PutUint32(s[saltsOffset+4:], rand.Uint32())
+	var sum0, sum1 uint32 // https://sqlite.org/fileformat2.html#checksum_algorithm
+	for offset := 0; offset < checksumOffset; offset += 8 {
+		sum0 += binary.NativeEndian.Uint32(s[offset:]) + sum1
+		sum1 += binary.NativeEndian.Uint32(s[offset+4:]) + sum0
+	}
+	binary.NativeEndian.PutUint32(s[checksumOffset:], sum0)
+	binary.NativeEndian.PutUint32(s[checksumOffset+4:], sum1)
+	copy(s[headerBytes/2:], s[:headerBytes/2])
+	return s
+}
+
 // endsLike reports whether the WAL ends with the same frame in both states. It compares the number of frames, the
 // size of the database, the last frame's checksum and the salts. The other fields can change without a commit, when
 // SQLite rebuilds the index after a crash.
@@ -115,6 +154,18 @@ func (c *Copy) settledState(ctx context.Context) (State, error) {
 func (c *Copy) hasBegunCheckpoint() bool { return c.indexField(backfillAttemptedOffset) != 0 }
 
 func (c *Copy) checkpointedFrames() int { return c.indexField(backfillOffset) }
+
+// checkpointedState returns the current state, and how many of its frames are checkpointed. It does not wait for a
+// commit that is writing the header. If that restarts the WAL, the number is zero.
+func (c *Copy) checkpointedState() (s State, frames int, err error) {
+	s, err = c.State()
+	var second State
+	copy(second[:], s[headerBytes/2:])
+	if err != nil || s.salts() != second.salts() {
+		return s, 0, err
+	}
+	return s, min(c.checkpointedFrames(), s.WALFrames(), second.WALFrames()), nil
+}
 
 func (c *Copy) indexField(offset int64) int {
 	var field [4]byte

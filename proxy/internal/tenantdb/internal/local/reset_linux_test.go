@@ -1,0 +1,94 @@
+package local
+
+import (
+	"os"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
+)
+
+func (r *recording) walFileBytes() int64 {
+	info, err := os.Stat(r.copy.walPath())
+	require.NoError(r.t, err)
+	return info.Size()
+}
+
+func (r *recording) reset(attempts int) (done bool) {
+	defer r.copy.lockCaptures()()
+	done, err := r.copy.reset(r.t.Context(), attempts)
+	require.NoError(r.t, err)
+	return done
+}
+
+func TestResetKeepsTheCommitsThatAreNotCaptured(t *testing.T) {
+	r := newRecording(t)
+	r.capture()
+	for range 3 {
+		r.exec("INSERT INTO t VALUES (randomblob(100000))")
+		require.True(t, r.reset(1))
+		require.Zero(t, r.walFileBytes())
+		require.NoError(t, r.copy.Verify())
+	}
+	r.compare()
+}
+
+func TestResetLeavesAnOpenTransactionAlone(t *testing.T) {
+	for name, begin := range map[string]string{
+		"reader": beginRead,
+		"writer": "BEGIN; INSERT INTO t VALUES ('open')",
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newRecording(t)
+			r.exec("INSERT INTO t VALUES (randomblob(100000)); " + begin)
+			require.False(t, r.reset(10))
+			r.exec("INSERT INTO t VALUES ('a'); COMMIT")
+			r.compare()
+		})
+	}
+}
+
+// The write lock would fail these transactions, which read first.
+func TestResetFailsNoTransaction(t *testing.T) {
+	r := newRecording(t)
+	r.exec("PRAGMA busy_timeout = 30000; PRAGMA wal_autocheckpoint = 10")
+	var application errgroup.Group
+	var finished atomic.Bool
+	application.Go(func() (err error) {
+		for !finished.Load() && err == nil {
+			_, err = r.app.Exec("BEGIN; SELECT max(rowid) FROM t; INSERT INTO t VALUES (randomblob(100)); COMMIT")
+		}
+		return err
+	})
+	for range testsize.Pick(100, 10) {
+		polltest.Eventually(t, time.Minute, "a reset follows a commit", func() bool {
+			return r.walFrames() > 0 && r.reset(resetLockAttempts)
+		})
+	}
+	finished.Store(true)
+	require.NoError(t, application.Wait())
+	r.compare()
+}
+
+// One transaction makes the WAL large, and nothing follows it.
+func TestLimitWALGivesTheSpaceBack(t *testing.T) {
+	r := newRecording(t)
+	r.copy.resetBytes = 1 << 20
+	for _, c := range []struct {
+		bytes     int
+		overgrown bool
+	}{{500_000, false}, {2_000_000, true}} {
+		_, err := r.app.Exec("INSERT INTO t VALUES (randomblob(?))", c.bytes)
+		require.NoError(t, err)
+		overgrown, err := r.copy.LimitWAL(t.Context())
+		require.NoError(t, err)
+		require.Equal(t, c.overgrown, overgrown)
+		require.Equal(t, c.overgrown, r.walFileBytes() == 0)
+	}
+	r.compare()
+}
