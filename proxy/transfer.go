@@ -61,5 +61,8 @@ var ErrNoData = tenantdb.ErrNoData
 // ErrLinkReplaced means that the link to a database was replaced, so that nothing more is stored.
 var ErrLinkReplaced = tenantdb.ErrLinkReplaced
 
+// ErrUnused means that the command of an edit has never read the database, so it may have changed another file.
+var ErrUnused = tenantdb.ErrUnused
+
 // CheckLink returns an error unless path can become a link to a database, as for [Config.SQLiteLink].
 func CheckLink(path string) error { return tenantdb.CheckLink(path) }

@@ -30,7 +30,8 @@ If another command has the tenant, this one waits for it, up to --timeout plus t
 its lease.
 
 If COMMAND exits with 0, its changes are stored together. Otherwise none is. If the lease is
-lost or the upload fails, the database is kept in a file, which the error names.
+lost or the upload fails, the database is kept in a file, which the error names. A COMMAND that
+has never read the database counts as failed, because it may have changed another file.
 
 The terminal, signals and the exit code are passed on as by "leasenode lock".`,
 		Example: `  leasenode database exec notes/acme --sqlite s3://bucket/notes -- sh -c 'exec sqlite3 "$LEASENODE_DATABASE"'
@@ -157,7 +158,8 @@ func (a *app) editDatabase(ctx context.Context, store *proxy.Store, l *holder.Le
 			err = fmt.Errorf("the upload was ended by a signal (%v): %w", caught, err)
 		}
 	}
-	if errors.Is(err, proxy.ErrLinkReplaced) { // the local copy is not the command's result, so it is no use to keep it
+	// The local copy is then not the command's result, so it is no use to keep it.
+	if errors.Is(err, proxy.ErrLinkReplaced) || errors.Is(err, proxy.ErrUnused) {
 		return fmt.Errorf("none of the command's changes to %s are stored: %w", l.Key(), err)
 	}
 	if err != nil {

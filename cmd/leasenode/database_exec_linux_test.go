@@ -32,6 +32,9 @@ func (s *notesService) launchExec(key, script string, flags ...string) *program 
 	return launch(s.t, append(append(args, flags...), "--", "sh", "-c", script)...)
 }
 
+// readDatabase returns a script that only reads its database.
+func readDatabase() string { return os.Args[0] + " read" }
+
 func (s *notesService) exec(key, script string) outcome { return s.launchExec(key, script).finish(s.t) }
 
 func (s *notesService) edit(key string, flags ...string) *editor {
@@ -86,7 +89,7 @@ func TestExecDoesNotWaitForAStoppedTerminal(t *testing.T) {
 	_, tty := openTerminal(t)
 	require.NoError(t, unix.IoctlSetInt(int(tty.Fd()), unix.TCXONC, unix.TCOOFF)) // as by Ctrl-S
 	command := launchWith(t, func(cmd *exec.Cmd) { cmd.Stderr = tty },
-		"database", "exec", "tenants/k", "--sqlite", s.store, "--endpoints", s.cluster.Endpoints()[0], "--", "true")
+		"database", "exec", "tenants/k", "--sqlite", s.store, "--endpoints", s.cluster.Endpoints()[0], "--", os.Args[0], "read")
 	require.Equal(t, exitOK, command.finish(t).code)
 }
 
@@ -122,7 +125,7 @@ func TestExecDoesNotEvictAnother(t *testing.T) {
 	impatient := launch(t, "database", "exec", "tenants/k", "--sqlite", s.store, "--endpoints", s.cluster.Endpoints()[0],
 		"--timeout", "2s", "--", "true").finish(t)
 	require.Contains(t, impatient.stderr, "another command has the key")
-	next := s.launchExec("k", "true")
+	next := s.launchExec("k", readDatabase())
 	require.Equal(t, exitOK, e.exit(t, "0").code)
 	require.Equal(t, exitOK, next.finish(t).code)
 	require.Equal(t, "200 ab", p.awaitNotes())
@@ -300,6 +303,21 @@ func TestExecHintsAtAnUnusedDatabaseAndAnImport(t *testing.T) {
 	require.NotContains(t, e.exit(t, "1").stderr, "cannot open its database")
 }
 
+// A migration with a fixed path creates another database, and succeeds.
+func TestExecFailsIfItsCommandUsesAnotherDatabase(t *testing.T) {
+	s := newNotesService(t)
+	p := s.startProxy()
+	require.Equal(t, "200 a", p.note("a"))
+	e := s.edit("k")
+	e.notes.database.Store(filepath.Join(t.TempDir(), "app.db"))
+	require.Equal(t, "b", e.notes.add("b"))
+	result := e.exit(t, "0")
+	require.Equal(t, exitFailed, result.code)
+	require.Regexp(t, "none of the command's changes.*--sqlite-link", result.stderr)
+	require.NotContains(t, result.stderr, "kept in")
+	require.Equal(t, "200 a", p.awaitNotes())
+}
+
 func TestExecMakesTheLeaderLogNoWarning(t *testing.T) {
 	s := newNotesService(t)
 	p := startLeaderProxy(t, s.cluster, `echo "$LEASENODE_DATABASE"; exec $RELAY`, "--sqlite", s.store)
@@ -318,7 +336,7 @@ func TestExecMakesTheLeaderLogNoWarning(t *testing.T) {
 	stream, err := p.http.Transport.RoundTrip(upgrade)
 	require.NoError(t, err)
 	defer stream.Body.Close()
-	require.Equal(t, exitOK, s.exec("main", "true").code)
+	require.Equal(t, exitOK, s.exec("main", readDatabase()).code)
 	completeStart(2)
 	require.Contains(t, p.stderr.String(), "cutting the streams")
 	require.Contains(t, p.stderr.String(), "cause=evicted")
@@ -336,7 +354,7 @@ func TestExecLetsTheOwnerRepairTheStore(t *testing.T) {
 	for _, file := range files {
 		require.NoError(t, os.Remove(file))
 	}
-	result := s.exec("k", "true")
+	result := s.exec("k", readDatabase())
 	require.Equal(t, exitOK, result.code, result.stderr)
 	require.Equal(t, "200 ab", p.note(""))
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"database/sql"
 	"log"
 	"net/http"
 	"net/http/httputil"
@@ -11,11 +12,22 @@ import (
 // runHelper lets tests run the test binary as another program. With other arguments, it returns.
 //
 //   - "leasenode ARG..." is the command itself.
+//   - "read" reads the database in $LEASENODE_DATABASE.
 //   - "relay ADDRESS" listens on $PORT, as an application would, and forwards to the test's server.
 func runHelper(args []string) {
 	if len(args) > 0 && args[0] == "leasenode" {
 		os.Args = args
 		main()
+	}
+	if len(args) == 1 && args[0] == "read" {
+		db, err := sql.Open("sqlite", os.Getenv("LEASENODE_DATABASE"))
+		if err == nil {
+			_, err = db.Exec("SELECT * FROM sqlite_schema")
+		}
+		if err != nil {
+			log.Fatal(err)
+		}
+		os.Exit(0)
 	}
 	if len(args) != 2 || args[0] != "relay" {
 		return
