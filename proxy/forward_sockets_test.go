@@ -12,6 +12,7 @@ import (
 	"net/http/httptest"
 	"net/http/httptrace"
 	"net/textproto"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -118,6 +119,11 @@ func scenarios() map[string]scenario {
 			flush(w)
 			maps.Copy(w.Header(), http.Header{"Sum": {"1"}, http.TrailerPrefix + "Late": {"2"}})
 		}},
+		"many header values": { // net/http's default limit is 500
+			handler: describe,
+			prepare: func(r request) { r.Header["A"] = slices.Repeat([]string{"b"}, 1000) },
+			want:    "200 OK",
+		},
 		"expect":         {handler: describe, size: 1e5, prepare: expect, want: "100 map[]"},
 		"early response": {handler: limited, size: 4e6, want: "413"},
 		"full duplex": {
@@ -240,11 +246,13 @@ func must[V any](value V, err error) V {
 
 // listenPair returns the addresses of two proxies. The one that gets the first request owns its key.
 func listenPair(t *testing.T, handler http.HandlerFunc) []string {
-	app := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	app := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodOptions {
 			handler(w, r)
 		}
 	}))
+	app.Config.MaxHeaderValueCount = 2000
+	app.Start()
 	t.Cleanup(app.Close)
 	var proxies sync.WaitGroup
 	t.Cleanup(proxies.Wait)
