@@ -26,6 +26,7 @@ type upstreamConn struct {
 	app *application
 
 	responseOutstanding atomic.Bool // something was written after the latest read
+	resets              atomic.Bool // see SetLinger
 	closed              atomic.Bool // Close has been called
 	reading             sync.Mutex  // held during Read
 }
@@ -55,13 +56,19 @@ func (c *upstreamConn) SyscallConn() (syscall.RawConn, error) {
 	return c.Conn.(*net.TCPConn).SyscallConn()
 }
 
+// SetLinger lets package httponce make Close reset the connection, which then cannot stay open for a response.
+func (c *upstreamConn) SetLinger(seconds int) error {
+	c.resets.Store(seconds == resetOnClose)
+	return c.Conn.(*net.TCPConn).SetLinger(seconds)
+}
+
 // Close closes the connection, or leaves that to awaitResponse if a response is outstanding.
 func (c *upstreamConn) Close() error {
 	alreadyClosed := c.closed.Swap(true)
 	if alreadyClosed {
 		return net.ErrClosed
 	}
-	if !c.responseOutstanding.Load() {
+	if !c.responseOutstanding.Load() || c.resets.Load() {
 		return c.Conn.Close()
 	}
 

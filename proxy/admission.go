@@ -46,6 +46,7 @@ var (
 // account is what the requests of one key are using.
 type account struct {
 	places              core.Share // guarded by admission.mu
+	spools              core.Share // guarded by spoolSpace.mu
 	requests, responses pace.Flow
 	accepted            atomic.Bool // see acceptsKey
 }
@@ -133,6 +134,8 @@ func (a *admission) enterAs(req *request, place core.Place, flow *pace.Flow, cos
 	place.Bytes = requestBytes + int64(req.headerBytes)
 	if !req.isStreamed() {
 		place.Bytes += req.in.ContentLength
+	} else if req.lacksLength() {
+		place.Bytes += maxBufferedBytes
 	}
 	a.mu.Lock()
 	taken := a.places.Take(place)

@@ -38,6 +38,7 @@ var failureRules = []failureRule{
 	{"missing_key", is(keys.ErrMissing), describeBadRequest},
 	{"invalid_key", is(keys.ErrInvalid), describeBadRequest},
 	{"invalid_body", is(errBadBody), func(error) failure { return describeBadRequest(errBadBody) }},
+	{"invalid_body", hasType[lengthRequiredError], describeLengthRequired},
 	{"reserved_path", is(keys.ErrReserved), describeReserved},
 	{"key_refused", hasType[refusedError], describeRefused},
 
@@ -52,6 +53,8 @@ var failureRules = []failureRule{
 	{"starting", hasType[startError], describeStart},
 	{"quarantined", is(errQuarantined), unavailable(errQuarantined.Error())},
 	{"no_owner", is(errOtherKeys), unavailable(errOtherKeys.Error())},
+	{"overloaded", is(errSpoolsFull), unavailable(errSpoolsFull.Error())},
+	{"overloaded", is(errSpoolFailed), unavailable(errSpoolFailed.Error() + seeLog)},
 	{"application_unavailable", is(errUnreachable), unavailable(errUnreachable.Error())},
 	{"overloaded", is(errTooManyRequests), unavailable(errTooManyRequests.Error())},
 	{"overloaded", is(errOverloaded), unavailable(errOverloaded.Error())},
@@ -107,6 +110,11 @@ func describeNotPlaced(err error) failure {
 
 func describeBadRequest(err error) failure {
 	return failure{status: http.StatusBadRequest, errorType: "http_request_error", message: err.Error()}
+}
+
+func describeLengthRequired(err error) failure {
+	required, _ := errors.AsType[lengthRequiredError](err)
+	return failure{status: http.StatusLengthRequired, errorType: "http_request_error", message: required.Error()}
 }
 
 func describeReserved(err error) failure {

@@ -37,6 +37,9 @@
 //	exchange.go     its hop to the application
 //	output.go       the gate
 //	request.go      the client's side of a request
+//	expect.go       100 Continue
+//	body.go         bodies without a length
+//	spool.go        where those wait, and its limits
 //	internal/keys   where a request has its key
 //	headers.go      what the application is told, and what it must not see
 //	database.go     when the store is opened and closed

@@ -42,6 +42,7 @@ type delivery struct {
 	ctx       context.Context
 	connected atomic.Bool   // the request has had a connection
 	stream    *streamedBody // nil unless the body is a [Body]
+	hasLength bool          // the request has a Content-Length
 	conn      *peerConn     // nil in HTTP/2
 	stale     bool          // see errStaleConn
 }
@@ -66,6 +67,9 @@ func (d *delivery) gotConn(info httptrace.GotConnInfo) {
 		d.stale = !usable
 	}
 	d.conn.attach(d.stream)
+	if d.stream != nil && d.hasLength {
+		d.stream.resetUnlessComplete(d.conn.Conn)
+	}
 }
 
 func (d *delivery) putIdleConn(err error) {
@@ -130,7 +134,7 @@ func (t Transport) Send(ctx context.Context, r *http.Request) (*http.Response, e
 }
 
 func (t Transport) attempt(ctx context.Context, r *http.Request) (*http.Response, error) {
-	d := &delivery{Transport: t, ctx: ctx}
+	d := &delivery{Transport: t, ctx: ctx, hasLength: r.ContentLength > 0}
 	ctx = context.WithValue(ctx, deliveryKey{}, d)
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: d.gotConn, PutIdleConn: d.putIdleConn})
 	r = r.WithContext(ctx)

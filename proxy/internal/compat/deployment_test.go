@@ -34,6 +34,7 @@ type deployment struct {
 	cluster *clustertest.Cluster
 	store   string
 	client  *http.Client
+	server  string // if not empty, this shell command replaces the recipe's server
 
 	mu     sync.Mutex
 	listed []*recipeReplica // those that get requests
@@ -78,6 +79,9 @@ func (d *deployment) guideCommand(prefix, release string, flags []string) proccl
 		" -- ", ` "$@" -- `, // a repeated flag overrides the guide's
 		"/mnt/notes", d.store,
 	).Replace(find(d.t, "(?s)```sh\n("+prefix+" .*?)```", section))
+	if ours, _, _ := strings.Cut(script, " -- "); d.server != "" {
+		script = ours + " -- sh -c 'exec " + d.server + "'"
+	}
 	args := []string{"-c", script, d.cluster.Binary, "--endpoints", d.cluster.Endpoints()[0]}
 	return proccluster.Command{Name: prefix, Dir: release, Path: "sh", Args: append(args, flags...)}
 }

@@ -133,6 +133,7 @@ func TestRecipes(t *testing.T) {
 			}
 		})
 	}
+	t.Run("uploads", func(t *testing.T) { testUploads(t, &binaries) })
 	t.Run("django content types", func(t *testing.T) {
 		t.Parallel()
 		d := newDeployment(t, binaries.Leasenode(t), recipes[0])
