@@ -84,7 +84,7 @@ func callProxy(t *testing.T, c *clustertest.Cluster, method, target, body string
 
 func TestNodeExampleKeepsNotes(t *testing.T) {
 	longParallel(t)
-	check := []string{"-e", "require('../examples/node/node_modules/libsql')"} // from "make node-example"
+	check := []string{"-e", "require('node:sqlite')"}
 	testKeepsNotes(t, command(t, "node", check, "../examples/node/app.mjs"))
 }
 

@@ -43,7 +43,7 @@ func TestGoQuickStart(t *testing.T) {
 	require.NoError(t, err)
 	const module = "github.com/leasenode/leasenode"
 	for name, content := range map[string][]byte{
-		"go.mod":  fmt.Appendf(nil, "module quickstart\ngo 1.26\nrequire %s v0.0.0\nreplace %[1]s => %q\n", module, root),
+		"go.mod":  fmt.Appendf(nil, "module quickstart\ngo 1.27.0\nrequire %s v0.0.0\nreplace %[1]s => %q\n", module, root),
 		"go.sum":  sums,
 		"main.go": quickStarts(t, "../docs/guides/go-client.md", "package main")[0],
 	} {

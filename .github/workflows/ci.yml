@@ -26,7 +26,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 45
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       # Tests mount file systems, orphan processes and store data in /dev/shm.
       options: --privileged --init --shm-size 4g
     steps:
@@ -49,5 +49,5 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v5
         with:
-          go-version: "1.26"
+          go-version: "1.27"
       - run: make test-images STRICT=1

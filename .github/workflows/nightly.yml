@@ -13,7 +13,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 350
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       # The Kubernetes test mounts overlays, whose files cannot be on the container's own overlay.
       options: --privileged --init --shm-size 4g --volume /tmp
     steps:
@@ -44,6 +44,6 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v5
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           check-latest: true
       - run: make vulncheck

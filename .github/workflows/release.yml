@@ -15,7 +15,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 60
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       # The release tests install packages in their own namespaces.
       options: --privileged --init
     steps:

@@ -32,7 +32,7 @@ COPY root /
 COPY --chown=65532:65532 data /var/lib/leasenode
 
 # Run the compiler natively and cross-compile for the target platform.
-FROM --platform=$BUILDPLATFORM golang:1.26 AS build
+FROM --platform=$BUILDPLATFORM golang:1.27 AS build
 WORKDIR /src
 COPY go.mod go.sum ./
 RUN go mod download

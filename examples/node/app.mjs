@@ -1,49 +1,33 @@
 // Notes in a SQLite database per tenant, behind "leasenode proxy --sqlite". See README.md.
 import { createServer } from 'node:http';
+import { DatabaseSync } from 'node:sqlite';
 import { text } from 'node:stream/consumers';
-import Database from 'libsql';
 
 // Matches /tenants/NAME/notes, with or without a query string.
 const NOTES_URL = /^\/tenants\/[^/]+\/notes(\?|$)/;
 
 // The proxy names the tenant's database in a header. The file changes when the tenant moves, so
 // each request opens the one that it is given.
-function openDatabase(request) {
-  return new Database(request.headers['leasenode-database']);
-}
-
-function setUp(db) {
+function withDatabase(request, work) {
   // Wait for the write lock, which the proxy also takes.
-  db.exec('PRAGMA busy_timeout = 30000');
+  using db = new DatabaseSync(request.headers['leasenode-database'], { timeout: 30_000 });
   // The proxy makes commits durable, so SQLite need not sync each one.
   db.exec('PRAGMA synchronous = NORMAL');
   db.exec('CREATE TABLE IF NOT EXISTS notes (body TEXT NOT NULL)');
+  return work(db);
 }
 
 async function addNote(request, response) {
   const body = await text(request);
-
-  const db = openDatabase(request);
-  try {
-    setUp(db);
-    db.prepare('INSERT INTO notes VALUES (?)').run(body);
-  } finally {
-    db.close();
-  }
+  withDatabase(request, (db) => db.prepare('INSERT INTO notes VALUES (?)').run(body));
 
   response.writeHead(204);
   response.end();
 }
 
 function listNotes(request, response) {
-  let rows;
-  const db = openDatabase(request);
-  try {
-    setUp(db);
-    rows = db.prepare('SELECT body FROM notes ORDER BY rowid').all();
-  } finally {
-    db.close();
-  }
+  const query = 'SELECT body FROM notes ORDER BY rowid';
+  const rows = withDatabase(request, (db) => db.prepare(query).all());
 
   const notes = rows.map((row) => row.body);
   response.writeHead(200, { 'Content-Type': 'application/json' });

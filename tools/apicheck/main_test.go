@@ -17,7 +17,7 @@ func loadWith(t *testing.T, changes map[string]string) []*types.Package {
 		sources[dir] = "package p; func F() {}"
 	}
 	maps.Copy(sources, changes)
-	files := fstest.MapFS{"go.mod": {Data: []byte("module " + module + "\ngo 1.26\n")}}
+	files := fstest.MapFS{"go.mod": {Data: []byte("module " + module + "\ngo 1.27.0\n")}}
 	for dir, source := range sources {
 		files[dir+"/p.go"] = &fstest.MapFile{Data: []byte(source)}
 	}

@@ -11,7 +11,7 @@ runs:
       shell: bash
     - uses: actions/setup-node@v4
       with:
-        node-version: 20
+        node-version: 26
     - uses: mamba-org/setup-micromamba@v2
       with:
         init-shell: none

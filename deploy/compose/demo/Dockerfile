@@ -8,7 +8,7 @@ COPY root /
 # A new volume inherits the owner of this empty directory.
 COPY --chown=65532:65532 data /store
 
-FROM --platform=$BUILDPLATFORM golang:1.26 AS build
+FROM --platform=$BUILDPLATFORM golang:1.27 AS build
 WORKDIR /src
 COPY go.mod go.sum ./
 RUN go mod download

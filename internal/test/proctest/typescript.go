@@ -12,9 +12,9 @@ import (
 // and would replace files that other packages' tests are using.
 func RequireTypeScript(t testing.TB, dir string) {
 	t.Helper()
-	probe := exec.CommandContext(t.Context(), "node", "--eval", "process.getBuiltinModule('node:os')")
+	probe := exec.CommandContext(t.Context(), "node", "--eval", "process.exit(parseInt(process.versions.node) < 26 ? 1 : 0)")
 	if err := probe.Run(); err != nil {
-		t.Skipf("needs Node.js 20.16 or later: %v", err)
+		t.Skipf("needs Node.js 26 or later: %v", err)
 	}
 
 	sources, err := filepath.Glob(filepath.Join(dir, "src", "*.ts"))

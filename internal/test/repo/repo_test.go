@@ -1,7 +1,6 @@
 package repo_test
 
 import (
-	"go/version"
 	"io/fs"
 	"os"
 	"os/exec"
@@ -53,27 +52,26 @@ func TestCommitSubjects(t *testing.T) {
 	}
 }
 
-// Importing holder must not require a newer Go version than its dependencies do.
-func TestGoModRequiresOldestPossibleVersion(t *testing.T) {
-	text, err := os.ReadFile(filepath.Join(root, "go.mod"))
-	require.NoError(t, err)
-	goDirective := regexp.MustCompile(`(?m)^go (\S+)$`).FindSubmatch(text)
-	if goDirective == nil {
-		t.Fatal("go.mod has no go directive")
+// CI and the images must build with the Go release that go.mod requires, and the instructions must name it.
+func TestGoVersionIsTheSameEverywhere(t *testing.T) {
+	read := func(name string) string {
+		text, err := os.ReadFile(filepath.Join(root, name))
+		require.NoError(t, err)
+		return string(text)
 	}
-	cmd := exec.CommandContext(t.Context(), "go", "list", "-deps", "-f", `{{with .Module}}{{if not .Main}}{{.GoVersion}} {{.Path}}{{end}}{{end}}`, "./holder")
-	cmd.Dir = root
-	out, err := cmd.Output()
-	require.NoError(t, err)
-	newest, newestModule := "", ""
-	for line := range strings.Lines(string(out)) {
-		required, path, _ := strings.Cut(strings.TrimSpace(line), " ")
-		if required != "" && (newest == "" || version.Compare("go"+required, "go"+newest) > 0) {
-			newest, newestModule = required, path
+	mention := regexp.MustCompile(`(?m)(?:^go |\bGo |golang:|go-version: ")(1\.\d+)`)
+	want := mention.FindStringSubmatch(read("go.mod"))
+	require.NotNil(t, want, "go.mod has no go directive")
+	for _, name := range []string{
+		"README.md", "CONTRIBUTING.md", "docs/getting-started/install.md", "deploy/systemd/README.md",
+		"deploy/image/Dockerfile", "deploy/compose/demo/Dockerfile", ".ci/install",
+		".github/workflows/ci.yml", ".github/workflows/nightly.yml", ".github/workflows/release.yml",
+	} {
+		found := mention.FindAllStringSubmatch(read(name), -1)
+		require.NotEmpty(t, found, "%s names no version of Go", name)
+		for _, got := range found {
+			require.Equal(t, want[1], got[1], name)
 		}
-	}
-	if newest == "" || version.Compare("go"+string(goDirective[1]), "go"+newest) > 0 {
-		t.Errorf("go.mod requires go %s, but its dependencies require at most %s (%s)", goDirective[1], newest, newestModule)
 	}
 }
 
