@@ -93,10 +93,7 @@ export class Budget {
 
   /** Resolves to true with a token, and to false as soon as `signal` is aborted. */
   async take(signal: AbortSignal | undefined): Promise<boolean> {
-    let onToken!: () => void;
-    const token = new Promise<void>((resolve) => {
-      onToken = resolve;
-    });
+    const { promise: token, resolve: onToken } = Promise.withResolvers<void>();
     this.enqueue(onToken);
     const taken = await settled(token, signal);
     this.dequeue(onToken);

@@ -25,10 +25,8 @@ export class CallQueue {
   async run(send: () => Promise<void>, signal: AbortSignal | undefined): Promise<void> {
     // The calls form a chain: each waits for the promise of the previous one, and leaves its own.
     const turn = this.#callsEnded;
-    let endTurn!: () => void;
-    this.#callsEnded = new Promise((resolve) => {
-      endTurn = resolve;
-    });
+    const { promise: ended, resolve: endTurn } = Promise.withResolvers<void>();
+    this.#callsEnded = ended;
     this.#openCalls++;
     try {
       const hasTurn = await settled(turn, signal);

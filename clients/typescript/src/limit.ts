@@ -85,13 +85,11 @@ export function onAbort(signal: AbortSignal | undefined, aborted: () => void): (
  * sometimes misses an abort once it has a response.
  */
 export async function unlessAborted<T>(promise: Promise<T>, signal: AbortSignal): Promise<T> {
-  let unsubscribe!: () => void;
-  const aborted = new Promise<never>((_, reject) => {
-    unsubscribe = onAbort(signal, () => reject(signal.reason));
-    if (signal.aborted) {
-      reject(signal.reason);
-    }
-  });
+  const { promise: aborted, reject } = Promise.withResolvers<never>();
+  const unsubscribe = onAbort(signal, () => reject(signal.reason));
+  if (signal.aborted) {
+    reject(signal.reason);
+  }
   try {
     return await Promise.race([promise, aborted]);
   } finally {
@@ -115,10 +113,8 @@ export function configureTimer(
 
 /** Resolves to true after `ms`, and to false as soon as `signal` is aborted. */
 export async function sleep(ms: number, signal?: AbortSignal): Promise<boolean> {
-  let timer: ReturnType<typeof setTimeout> | undefined;
-  const elapsed = new Promise((resolve) => {
-    timer = setTimeout(resolve, ms);
-  });
+  const { promise: elapsed, resolve } = Promise.withResolvers<void>();
+  const timer = setTimeout(resolve, ms);
   try {
     return await settled(elapsed, signal);
   } finally {
@@ -137,10 +133,8 @@ export async function settled(promise: Promise<unknown>, signal?: AbortSignal): 
   if (signal?.aborted) {
     return false;
   }
-  let unsubscribe!: () => void;
-  const aborted = new Promise<void>((resolve) => {
-    unsubscribe = onAbort(signal, resolve);
-  });
+  const { promise: aborted, resolve } = Promise.withResolvers<void>();
+  const unsubscribe = onAbort(signal, resolve);
   try {
     await Promise.race([aborted, promise.catch(() => {})]);
     return !signal?.aborted;

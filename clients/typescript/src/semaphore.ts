@@ -30,10 +30,7 @@ export class Semaphore {
       return true;
     }
 
-    let admit!: () => void;
-    const admitted = new Promise<void>((resolve) => {
-      admit = resolve;
-    });
+    const { promise: admitted, resolve: admit } = Promise.withResolvers<void>();
     this.#waiting.add(admit);
     await settled(admitted, signal);
 

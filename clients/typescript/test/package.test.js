@@ -17,10 +17,9 @@ test('require and import return the same classes', () => {
 });
 
 test('require needs no support for ES modules, which Jest lacks', () => {
-  const flags = process.features.require_module ? ['--no-experimental-require-module'] : [];
   execFileSync(
     process.execPath,
-    [...flags, '--input-type=commonjs', '--eval', 'require("leasenode")'],
+    ['--no-require-module', '--input-type=commonjs', '--eval', 'require("leasenode")'],
     { cwd: import.meta.dirname },
   );
 });
