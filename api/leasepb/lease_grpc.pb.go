@@ -129,16 +129,16 @@ type LeaseServiceClient interface {
 	// and its queue position after wait_ms. To wait longer, send a series of
 	// these polls with the same request_id:
 	//
-	//   - Send each poll before the previous one ends, and at least four per TTL.
-	//   - A poll replaces those with an equal or smaller waited_ms, which return
-	//     immediately. A delayed poll stays as a standby behind the newest.
-	//   - Count the lease from the send time of the poll that returned it, never
-	//     from that of another poll.
-	//   - A waiter with no open poll when the key becomes free is skipped, and
-	//     loses its position after another wait_ms. A canceled poll leaves the
-	//     queue immediately.
-	//   - The queue exists only on the leader. When the leader changes, polls fail
-	//     with UNAVAILABLE. Send the next one, with waited_ms, to the new leader.
+	// - Send each poll before the previous one ends, and at least four per TTL.
+	// - A poll replaces those with an equal or smaller waited_ms, which return
+	//   immediately. A delayed poll stays as a standby behind the newest.
+	// - Count the lease from the send time of the poll that returned it, never
+	//   from that of another poll.
+	// - A waiter with no open poll when the key becomes free is skipped, and
+	//   loses its position after another wait_ms. A canceled poll leaves the
+	//   queue immediately.
+	// - The queue exists only on the leader. When the leader changes, polls fail
+	//   with UNAVAILABLE. Send the next one, with waited_ms, to the new leader.
 	//
 	// A call without wait_ms never overtakes a waiter.
 	Acquire(ctx context.Context, in *AcquireRequest, opts ...grpc.CallOption) (*Result, error)
@@ -425,16 +425,16 @@ type LeaseServiceServer interface {
 	// and its queue position after wait_ms. To wait longer, send a series of
 	// these polls with the same request_id:
 	//
-	//   - Send each poll before the previous one ends, and at least four per TTL.
-	//   - A poll replaces those with an equal or smaller waited_ms, which return
-	//     immediately. A delayed poll stays as a standby behind the newest.
-	//   - Count the lease from the send time of the poll that returned it, never
-	//     from that of another poll.
-	//   - A waiter with no open poll when the key becomes free is skipped, and
-	//     loses its position after another wait_ms. A canceled poll leaves the
-	//     queue immediately.
-	//   - The queue exists only on the leader. When the leader changes, polls fail
-	//     with UNAVAILABLE. Send the next one, with waited_ms, to the new leader.
+	// - Send each poll before the previous one ends, and at least four per TTL.
+	// - A poll replaces those with an equal or smaller waited_ms, which return
+	//   immediately. A delayed poll stays as a standby behind the newest.
+	// - Count the lease from the send time of the poll that returned it, never
+	//   from that of another poll.
+	// - A waiter with no open poll when the key becomes free is skipped, and
+	//   loses its position after another wait_ms. A canceled poll leaves the
+	//   queue immediately.
+	// - The queue exists only on the leader. When the leader changes, polls fail
+	//   with UNAVAILABLE. Send the next one, with waited_ms, to the new leader.
 	//
 	// A call without wait_ms never overtakes a waiter.
 	Acquire(context.Context, *AcquireRequest) (*Result, error)
