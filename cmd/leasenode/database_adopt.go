@@ -22,7 +22,7 @@ func (a *app) databaseAdoptCommand() *cobra.Command {
 		Short: "Bind a store and the cluster to each other",
 		Long: `Make --sqlite the store of SERVICE in this cluster. Run it after you have moved the store,
 restored the cluster from a backup, or replaced the cluster. A store and a cluster that are
-both unused need no adoption.
+both unused need no adoption. For a bucket, set the AWS_ENDPOINT_URL that the proxies will use.
 
 The command says what it will change, and asks for confirmation. It then deposes the proxies
 that use this store with another cluster, or this cluster with another store. Once it has
@@ -58,7 +58,7 @@ no data, and is safe to retry. If it fails or is interrupted, no proxy starts un
 			}
 			if adoption.NotMarked != "" {
 				a.notice("warning: %s is not marked as replaced, so an export from it can still succeed with old data: %s",
-					adoption.FormerStore, adoption.NotMarked)
+					adoption.Former(), adoption.NotMarked)
 			}
 			return a.show(adoption, func(w io.Writer) {
 				state := "now"
@@ -73,7 +73,11 @@ no data, and is safe to retry. If it fails or is interrupted, no proxy starts un
 }
 
 func describeAdoption(a proxy.Adoption) string {
-	lines := []string{fmt.Sprintf("This binds %s to cluster %s.", a.Store, a.Cluster)}
+	store := a.Store
+	if a.Server != "" {
+		store += " on " + a.Server
+	}
+	lines := []string{fmt.Sprintf("This binds %s to cluster %s.", store, a.Cluster)}
 	add := func(applies bool, format string, args ...any) {
 		if applies {
 			lines = append(lines, "  - "+fmt.Sprintf(format, args...))
@@ -83,7 +87,7 @@ func describeAdoption(a proxy.Adoption) string {
 	add(a.Tenants == 0, "The store has no tenants, so EVERY TENANT STARTS EMPTY.")
 	add(len(a.Incomplete) > 0, "OBJECTS ARE MISSING for %s, which will not start.", someOf(a.Incomplete))
 	add(a.FormerCluster != "", "It deposes cluster %s: its proxies on this store exit.", a.FormerCluster)
-	add(a.FormerStore != "", "It replaces the store %s: this cluster's proxies on it exit.", a.FormerStore)
+	add(a.FormerStore != "", "It replaces the store %s: this cluster's proxies on it exit.", a.Former())
 	add(a.FormerStore != "" && !a.FormerStoreRead, "That store cannot be read, so it may have more data.")
 	add(a.FormerStoreRead && len(a.Behind) == 0, "That store has no other data.")
 	add(len(a.Behind) > 0, "That store has MORE DATA, which is left behind, for %s.", someOf(a.Behind))

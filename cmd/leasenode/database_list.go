@@ -71,6 +71,9 @@ func (a *app) readFloors(ctx context.Context, store *proxy.Store, serviceOrKey s
 	if floors.CopyOf != "" {
 		a.notice("warning: this store is a copy, and may be outdated; the service uses %s", floors.CopyOf)
 	}
+	if floors.OtherServer != "" {
+		a.notice("warning: this store may be an outdated copy, because the service uses another address: %s", floors.OtherServer)
+	}
 	return floors
 }
 

@@ -26,6 +26,7 @@ func Table() []Mutant {
 		holders(),
 		databases(),
 		localCopies(),
+		servers(),
 		health(),
 		waits(),
 		failovers(),

@@ -43,6 +43,8 @@
 //	erase.go          erasing a tenant's data when its key is "forgotten"
 //	tenant.go         reading and writing a tenant's objects
 //	binding.go        how a wrong store or cluster is recognized
+//	servers.go        how a copy of a bucket on another server is recognized
+//	probe.go          proving that two addresses reach one server
 //	adopt.go          changing the store or the cluster
 //	moved.go          marking a store that was replaced
 //	export.go         export to a SQLite file

@@ -20,6 +20,10 @@ var (
 	ErrMissingStore = objects.ErrMissingStore
 	// ErrWrongStore means that the store and the cluster are not bound to each other.
 	ErrWrongStore = errors.New("the store is not bound to the cluster")
+	// ErrUnprovenServer means that it is not known yet whether the store's address reaches the bound store.
+	ErrUnprovenServer = errors.New("the store's server may not be the bound one")
+	// ErrUnlistedServer means that the store can be used, but its address was not recorded in the cluster.
+	ErrUnlistedServer = errors.New("the store's address was not recorded")
 	// ErrNotStored means that commits are not known to be in the store. They may still get there.
 	ErrNotStored = errors.New("the commits of the database could not be stored")
 )

@@ -24,6 +24,8 @@ type Floors struct {
 	byKey map[string]catalog.Epoch
 	// CopyOf is the location to which the cluster is bound, if the store is not there.
 	CopyOf string
+	// OtherServer names the known addresses of the bound store, if this one has none of them. It may then be a copy.
+	OtherServer string
 }
 
 // ReadFloors returns what the cluster has declared erased, of which the store may still have objects. The store can be
@@ -58,6 +60,13 @@ func (s *Store) readFloors(
 	floors := Floors{byKey: map[string]catalog.Epoch{}}
 	if p.record.Location != p.location {
 		floors.CopyOf = p.record.Location
+	}
+	servers, err := s.readServers(ctx, cluster, p.record)
+	if err != nil {
+		return Floors{}, err
+	}
+	if s.needsProof(servers) { // a list writes nothing, so it cannot probe
+		floors.OtherServer = servers.String()
 	}
 	return floors, readRecords(func(r lease.Result) {
 		if r.Record.ForgottenAtEpoch > 0 {

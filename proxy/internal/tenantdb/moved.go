@@ -20,14 +20,16 @@ const movedName = "moved.json"
 type moved struct {
 	// Binding is that of the replaced store. The object means nothing beside any other, as after the adoption of that
 	// store or a copy of it.
-	Binding binding   `json:"binding"`
-	To      string    `json:"to"`
-	At      time.Time `json:"at"`
+	Binding binding `json:"binding"`
+	To      string  `json:"to"`
+	// Server is set if To is the same location on another server.
+	Server string    `json:"server,omitempty"`
+	At     time.Time `json:"at"`
 }
 
-// markReplaced records in the store at a former location that s replaces it.
-func (s *Store) markReplaced(ctx context.Context, location, cluster string) error {
-	former, err := OpenStore(ctx, Location{URL: location, Service: s.service})
+// markReplaced records in the former store that s replaces it.
+func (s *Store) markReplaced(ctx context.Context, a Adoption) error {
+	former, err := s.openFormer(ctx, a)
 	if err != nil {
 		return err
 	}
@@ -40,14 +42,14 @@ func (s *Store) markReplaced(ctx context.Context, location, cluster string) erro
 	if err != nil {
 		return err
 	}
-	if b.Cluster != cluster { // as when this adoption is a rehearsal on copies
+	if b.Cluster != a.Cluster { // as when this adoption is a rehearsal on copies
 		return fmt.Errorf("it is bound to cluster %s, which may still use it", b.Cluster)
 	}
 	if err := objects.CheckUser(former.location()); err != nil {
 		return err
 	}
 	b.Adopting = ""
-	text, _ := json.Marshal(moved{Binding: b, To: s.location(), At: time.Now().UTC()})
+	text, _ := json.Marshal(moved{Binding: b, To: s.location(), Server: a.Server, At: time.Now().UTC()})
 	return former.putBytes(ctx, movedName, append(text, '\n'))
 }
 
@@ -79,6 +81,10 @@ func (s *Store) checkNotMoved(ctx context.Context, current binding, req ExportRe
 	if l, err := s.tenant(req.Key).listDir(ctx, catalog.Epoch{}); err == nil && !l.Head().IsZero() {
 		last = l.Head().String()
 	}
-	return fmt.Errorf("the service has moved from %s to %s at %s; correct --sqlite or, "+
-		"for the last version in the former store, add --at %s", s.location(), m.To, at, last)
+	to, setting := m.To, "--sqlite"
+	if m.Server != "" {
+		to, setting = m.To+" on "+m.Server, "AWS_ENDPOINT_URL"
+	}
+	return fmt.Errorf("the service has moved from %s to %s at %s; correct %s or, "+
+		"for the last version in the former store, add --at %s", s.location(), to, at, setting, last)
 }

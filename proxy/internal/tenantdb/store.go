@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"io"
 	"net/url"
+	"os"
+	"strings"
 	"time"
 
 	"golang.org/x/sync/semaphore"
@@ -42,9 +44,11 @@ type Location struct {
 	Service string
 }
 
-// Store holds the databases of one service. Apart from [Store.Bind], it is safe for concurrent use.
+// Store holds the databases of one service. Apart from [Store.Bind] and [Store.Join], it is safe for concurrent use.
 type Store struct {
 	objects   *watchedStore
+	remote    objects.Remote // nil for a directory
+	host      string         // the name of this one
 	service   string
 	downloads *semaphore.Weighted
 	bound     *bound // set by Bind
@@ -68,7 +72,12 @@ func OpenStore(ctx context.Context, at Location) (*Store, error) {
 // NewStore returns the store whose objects are in o.
 func NewStore(o objects.Store, service string) *Store {
 	watched := &watchedStore{Store: o, pending: map[*time.Time]struct{}{}}
-	return &Store{objects: watched, service: service, downloads: semaphore.NewWeighted(maxDownloadBytes)}
+	remote, _ := o.(objects.Remote)
+	host, _ := os.Hostname()              // without one, a loopback address counts like any other
+	host = strings.ToValidUTF8(host, "?") // or JSON would change it
+	return &Store{
+		objects: watched, remote: remote, host: host, service: service, downloads: semaphore.NewWeighted(maxDownloadBytes),
+	}
 }
 
 // Close closes idle connections.

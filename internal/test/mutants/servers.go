@@ -1,0 +1,83 @@
+package mutants
+
+// servers are mutants of the rules that tell a bucket from its copy on another server.
+func servers() []Mutant {
+	const (
+		pkg         = "./proxy/internal/tenantdb"
+		serversFile = "proxy/internal/tenantdb/servers.go"
+		probeFile   = "proxy/internal/tenantdb/probe.go"
+		adoptFile   = "proxy/internal/tenantdb/adopt.go"
+	)
+	return []Mutant{
+		{
+			Name:    "server-never-listed",
+			Rule:    "a proxy lists its address of the store",
+			Edits:   []Edit{{File: "proxy/database.go", Old: "store.Join(", New: "store.Bind("}},
+			Package: "./proxy",
+			Test:    "TestReplicaOnACopyOfTheBucketExitsAndOneOnAnAliasServes",
+		},
+		{
+			Name:    "server-accepted-without-its-probe",
+			Rule:    "an unlisted address is accepted only if its probe is in the bound store",
+			Edits:   []Edit{{File: probeFile, Old: "if !seen {", New: "if !seen && false {"}},
+			Package: pkg,
+			Test:    "TestCopyOnAnotherServerIsRejectedAndAnAliasIsNot",
+		},
+		{
+			Name:    "server-accepted-without-a-witness",
+			Rule:    "a probe that nobody can look for proves nothing",
+			Edits:   []Edit{{File: probeFile, Old: `return fmt.Errorf("%w, and %w", errNoVerdict, err)`, New: "return nil"}},
+			Package: pkg,
+			Test:    "TestAddressThatNobodyCanCheckIsNotAccepted",
+		},
+		{
+			Name:    "server-accepted-after-one-probe",
+			Rule:    "every probe must be seen, because replication can deliver some in time",
+			Edits:   []Edit{{File: probeFile, Old: "range probeRounds {", New: "range 1 {"}},
+			Package: pkg,
+			Test:    "TestEveryProbeMustBeSeen",
+		},
+		{
+			Name:    "server-accepted-by-an-earlier-answer",
+			Rule:    "an answer counts only for the probe that it names",
+			Edits:   []Edit{{File: probeFile, Old: "answer.Attributes[probeAttribute] != probe", New: "answer.Epoch == 0"}},
+			Package: pkg,
+			Test:    "TestCopyOnAnotherServerIsRejectedAndAnAliasIsNot",
+		},
+		{
+			Name:    "server-vouched-for-by-a-deposed-proxy",
+			Rule:    "a proxy answers only while its binding is valid",
+			Edits:   []Edit{{File: probeFile, Old: "s.checkBinding(ctx); err != nil", New: "s.checkBinding(ctx); err != nil && false"}},
+			Package: pkg,
+			Test:    "TestDeposedProxyVouchesForNoAddress",
+		},
+		{
+			Name:    "servers-both-listed-as-the-first",
+			Rule:    "only one address is listed unchecked",
+			Edits:   []Edit{{File: serversFile, Old: "checked.isEmpty() && !l.isEmpty()", New: "false"}},
+			Package: pkg,
+			Test:    "TestOnlyOneOfTwoFirstServersIsListed",
+		},
+		{
+			Name:    "server-listed-after-an-adoption",
+			Rule:    "a proof counts only for the binding under which it was made",
+			Edits:   []Edit{{File: serversFile, Old: " || p.record.Serial != checked.Serial", New: ""}},
+			Package: pkg,
+			Test:    "TestProofDoesNotOutliveItsBinding",
+		},
+		{
+			Name:    "server-on-loopback-listed-for-all-hosts",
+			Rule:    "a loopback address is listed only for its host",
+			Edits:   []Edit{{File: serversFile, Old: " && listed.Host == s.Host", New: ""}},
+			Package: pkg,
+			Test:    "TestLoopbackAddressCountsOnlyOnItsHost",
+		},
+		{
+			Name:    "server-change-needs-no-adoption",
+			Rule:    "the same location on another server is not bound already",
+			Edits:   []Edit{{File: adoptFile, Old: ` && adoption.FormerServer == "" {`, New: " {"}},
+			Package: pkg,
+			Test:    "TestAdoptionOfACopyOnAnotherServerComparesAndDeposes",
+		},
+	}
+}
