@@ -18,7 +18,7 @@ func localCopies() []Mutant {
 		{
 			Name:    "copy-overwritten-with-its-own-content",
 			Rule:    "nothing but a checkpoint writes to the database file",
-			Edits:   []Edit{{File: verify, Old: "written && !c.hasBegunCheckpoint()", New: "false"}},
+			Edits:   []Edit{{File: verify, Old: "written && !c.hasBegunCheckpoint()", New: "written && false"}},
 			Package: "./" + local,
 			Test:    "TestOverwriteIsNoticedInEveryStateOfTheWAL",
 		},
