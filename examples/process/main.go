@@ -4,6 +4,7 @@ package main
 
 import (
 	"errors"
+	"io"
 	"log"
 	"math/rand/v2"
 	"net"
@@ -107,7 +108,7 @@ func (l *launcher) launch(t tenant, database string) (*program, error) {
 	}
 
 	p := &program{process: cmd.Process, address: net.JoinHostPort(host, port), exited: make(chan struct{})}
-	p.forward = httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: p.address})
+	p.forward = forwardTo(p.address)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.programs[t] = p
@@ -120,6 +121,16 @@ func (l *launcher) launch(t tenant, database string) (*program, error) {
 		delete(l.programs, t)
 	}()
 	return p, nil
+}
+
+func forwardTo(address string) http.Handler {
+	reverse := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: address})
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		// ReverseProxy closes the body, which would hold an early response back until the client sends more.
+		in := r.WithContext(r.Context())
+		in.Body = io.NopCloser(r.Body)
+		reverse.ServeHTTP(w, in)
+	})
 }
 
 // randomHost returns one of the 16 million loopback addresses. Unlike with a choice of ports, another tenant is then
