@@ -43,16 +43,18 @@ const (
 // show that: a process that is killed in a commit can leave valid frames that SQLite ignores. See
 // docs/internals/proxy.md.
 func (c *Copy) Capture(ctx context.Context) (f catalog.File, found bool, err error) {
-	defer c.lockCaptures()()
-	if err := c.capture(ctx); err != nil || len(c.pending) == 0 {
-		return f, false, err
-	}
-	if err := c.mergePending(ctx, 0); err != nil { // [Copy.Checkpoint] captures too
-		return f, false, err
-	}
-	f = c.pending[0]
-	c.pending = nil
-	return f, true, nil
+	err = c.advance(func() error {
+		if err := c.capture(ctx); err != nil || len(c.pending) == 0 {
+			return err
+		}
+		if err := c.mergePending(ctx, 0); err != nil { // [Copy.Checkpoint] captures too
+			return err
+		}
+		f, found = c.pending[0], true
+		c.pending = nil
+		return nil
+	})
+	return f, found, err
 }
 
 // maxPending limits the files that mergePending opens.

@@ -27,8 +27,11 @@ const (
 // in which the application has no transaction open, and it makes one if the WAL is too large. After an error, the copy
 // can only be closed.
 func (c *Copy) Checkpoint(ctx context.Context) (complete bool, err error) {
-	defer c.lockCaptures()()
-	return c.checkpoint(ctx)
+	err = c.advance(func() (err error) {
+		complete, err = c.checkpoint(ctx)
+		return err
+	})
+	return complete, err
 }
 
 func (c *Copy) checkpoint(ctx context.Context) (complete bool, err error) {
@@ -152,7 +155,10 @@ func (c *Copy) AssistCheckpoint(ctx context.Context) error {
 	if !c.ApplicationCheckpoints() {
 		return nil
 	}
-	defer c.lockCaptures()()
+	return c.advance(func() error { return c.assistCheckpoint(ctx) })
+}
+
+func (c *Copy) assistCheckpoint(ctx context.Context) error {
 	if err := c.limitPending(ctx); err != nil {
 		return err
 	}

@@ -56,6 +56,7 @@ type Copy struct {
 	// capturing is a mutex for the next fields. Its holder may sleep, which a simulation allows only with a channel.
 	capturing chan struct{}
 	reader    *sql.DB // always has a read transaction open, which began before the uncaptured commits; see checkpoint.go
+	failure   error   // the first of [Copy.advance]
 	// These record how far [Copy.Capture] has got.
 	captured  State           // the state that version has
 	lastFrame frameHeader     // the last frame of the WAL in that state
@@ -83,6 +84,16 @@ func NewCopy(dir Dir, epoch catalog.Epoch, origin Restored) *Copy {
 func (c *Copy) lockCaptures() (unlock func()) {
 	c.capturing <- struct{}{}
 	return func() { <-c.capturing }
+}
+
+// advance calls f, which captures or checkpoints, unless an earlier call has failed. That may have left the WAL without
+// a reader, and another goroutine can get here before the copy is closed.
+func (c *Copy) advance(f func() error) error {
+	defer c.lockCaptures()()
+	if c.failure == nil {
+		c.failure = f()
+	}
+	return c.failure
 }
 
 // Attach turns WAL mode on, and begins to follow the commits. It returns the state that needs no upload.

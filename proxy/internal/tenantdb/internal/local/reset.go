@@ -45,16 +45,19 @@ func (c *Copy) LimitWAL(ctx context.Context) (overgrown bool, err error) {
 	if err != nil || !c.IsOvergrown(state) {
 		return false, err
 	}
-	defer c.lockCaptures()()
+	return true, c.advance(func() error { return c.checkpointIfDue(ctx, state) })
+}
+
+func (c *Copy) checkpointIfDue(ctx context.Context, state State) error {
 	hasGrown := int64(state.FramesSince(c.limited))*state.pageSize() > c.resetBytes/2
 	isDue := hasGrown || time.Since(c.limitedAt) >= retryInterval
 	if !isDue || time.Now().Before(c.nextPause) {
-		return true, nil
+		return nil
 	}
-	_, err = c.checkpoint(ctx)
+	_, err := c.checkpoint(ctx)
 	c.limited, _ = c.State() // the next call reports the error
 	c.limitedAt = time.Now()
-	return true, err
+	return err
 }
 
 // reset reports whether it has emptied the WAL. It makes that many attempts to find a moment without a transaction.

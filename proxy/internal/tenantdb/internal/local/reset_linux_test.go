@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/testsize"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
 )
 
 func (r *recording) walFileBytes() int64 {
@@ -19,9 +20,16 @@ func (r *recording) walFileBytes() int64 {
 	return info.Size()
 }
 
+func (r *recording) tryReset(attempts int) (done bool, err error) {
+	err = r.copy.advance(func() (err error) {
+		done, err = r.copy.reset(r.t.Context(), attempts)
+		return err
+	})
+	return done, err
+}
+
 func (r *recording) reset(attempts int) (done bool) {
-	defer r.copy.lockCaptures()()
-	done, err := r.copy.reset(r.t.Context(), attempts)
+	done, err := r.tryReset(attempts)
 	require.NoError(r.t, err)
 	return done
 }
@@ -91,4 +99,23 @@ func TestLimitWALGivesTheSpaceBack(t *testing.T) {
 		require.Equal(t, c.overgrown, r.walFileBytes() == 0)
 	}
 	r.compare()
+}
+
+// A reset that fails has given up the reader, so the WAL can restart before the caller closes the copy. A capture by
+// another goroutine would then skip commits.
+func TestNothingIsCapturedAfterAFailedReset(t *testing.T) {
+	r := newRecording(t)
+	r.capture()
+	next := catalog.File{Base: r.copy.version, Version: r.copy.version}
+	next.Version.TXID++
+	obstacle := r.copy.FilePath(next)
+	require.NoError(t, os.Mkdir(obstacle, 0o700)) // stands for a full disk
+	r.exec("INSERT INTO t VALUES (randomblob(100000))")
+	_, failure := r.tryReset(1)
+	require.Error(t, failure)
+
+	require.NoError(t, os.Remove(obstacle))
+	r.exec("PRAGMA wal_checkpoint(TRUNCATE); INSERT INTO t VALUES (randomblob(100000)); PRAGMA wal_checkpoint")
+	_, _, err := r.copy.Capture(t.Context())
+	require.ErrorIs(t, err, failure)
 }
