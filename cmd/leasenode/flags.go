@@ -85,9 +85,12 @@ func describeFlags(cmd *cobra.Command) {
 func (a *app) applyEnvironment(cmd *cobra.Command) error {
 	var firstErr error
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
+		if f.Changed || firstErr != nil || !fromEnvironment(cmd, f.Name) {
+			return
+		}
 		value, hasValue := lookupEnv(a.env, envName(f.Name))
-		isSet := hasValue || slices.Contains(a.env, envName(f.Name)+"=")
-		if !isSet || f.Changed || firstErr != nil || !fromEnvironment(cmd, f.Name) {
+		if !hasValue && !slices.Contains(a.env, envName(f.Name)+"=") {
+			firstErr = a.checkVariableName(f)
 			return
 		}
 		firstErr = a.checkVariable(f, value)

@@ -54,11 +54,19 @@ func (a *app) checkValue(f *pflag.Flag, value string) error {
 			if f != nil {
 				value = address.Redact(value)
 			}
+			if f != nil && !takesNames(f) {
+				return fmt.Errorf("%q %s", value, d.problem)
+			}
 			return fmt.Errorf("%q %s; if you mean exactly this value, add --%s or set %s=true",
 				value, d.problem, literalFlag, envName(literalFlag))
 		}
 	}
 	return nil
+}
+
+// takesNames reports whether a value of f could be valid with a damage. A number or an address could not.
+func takesNames(f *pflag.Flag) bool {
+	return !isList(f) && !slices.Contains([]string{"bool", "duration", "int", "uint64"}, f.Value.Type())
 }
 
 // isList reports whether f takes a list, in which line endings and spaces only separate items.
@@ -96,6 +104,19 @@ var (
 	// Each has no value by default, and then allows or does less.
 	emptyMeansNone = []string{"cluster", "join", "allowed-hosts", "web-origin", "otlp-endpoint", "keyless"}
 )
+
+// checkVariableName rejects a variable that is meant for f, but would be ignored because its file has damaged its name.
+func (a *app) checkVariableName(f *pflag.Flag) error {
+	for _, variable := range a.env {
+		name, _, _ := strings.Cut(variable, "=")
+		meant := strings.TrimPrefix(strings.Trim(name, "\uFEFF \t"), "export ")
+		if meant != name && meant == envName(f.Name) {
+			return usagef("environment variable %+q would be ignored: name it %s, and save its file without a byte order mark",
+				name, meant)
+		}
+	}
+	return nil
+}
 
 // checkVariable rejects an empty or damaged value of the environment variable for f.
 func (a *app) checkVariable(f *pflag.Flag, value string) error {

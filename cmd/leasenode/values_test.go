@@ -121,8 +121,17 @@ func TestDamagedValueIsNotFoundInOrdinaryNames(t *testing.T) {
 	assert.Equal(t, exitOK, invocation{}.run("__complete", "get", `"a`).code)
 }
 
+func TestDamagedVariableNameIsRejected(t *testing.T) {
+	for _, name := range []string{"\ufeffLEASENODE_ENDPOINTS", "LEASENODE_ENDPOINTS ", "export LEASENODE_ENDPOINTS"} {
+		got := invocation{env: []string{name + "=a:1"}}.run("status")
+		assert.Equal(t, exitUsage, got.code)
+		assert.Contains(t, got.stderr, "name it LEASENODE_ENDPOINTS")
+	}
+}
+
 func TestDamagedValueErrorOmitsThePassword(t *testing.T) {
 	got := invocation{env: []string{`LEASENODE_ENDPOINTS="http://u:s3cret@a:1"`}}.run("status")
 	assert.Contains(t, got.stderr, "quotes")
 	assert.NotContains(t, got.stderr, "s3cret")
+	assert.NotContains(t, got.stderr, "--literal", "no address has quotes")
 }
