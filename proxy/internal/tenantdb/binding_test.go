@@ -78,7 +78,7 @@ func TestBindAcceptsALinkToTheDirectoryButNotToACopy(t *testing.T) {
 	copied := t.TempDir()
 	require.NoError(t, os.CopyFS(copied, os.DirFS(s.dir)))
 	require.ErrorContains(t, s.bind(linkTo(copied)), "it is a copy of "+s.dir)
-	require.ErrorContains(t, s.bind(linkTo(t.TempDir())), "its mount and --endpoints. Only if the change is intended")
+	require.ErrorContains(t, s.bind(linkTo(t.TempDir())), "AWS_ENDPOINT_URL, and --endpoints. Only if the change is intended")
 }
 
 func TestBindFinishesAFirstUseThatHasCrashed(t *testing.T) {

@@ -21,7 +21,8 @@ import (
 
 // ErrBypassed means that the application has written to a place from which no commit is captured.
 var ErrBypassed = errors.New("the application must change only the latest file that it was given, " +
-	"and only through SQLite, in WAL mode with shared memory")
+	"and only through SQLite, in WAL mode with shared memory; " +
+	`to restore a backup, use SQLite's backup API or "leasenode database import"`)
 
 const (
 	// sampledPages is how many pages are compared after the copy's own checkpoint, besides those that it has written.
