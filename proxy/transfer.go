@@ -64,5 +64,8 @@ var ErrLinkReplaced = tenantdb.ErrLinkReplaced
 // ErrUnused means that the command of an edit has never read the database, so it may have changed another file.
 var ErrUnused = tenantdb.ErrUnused
 
-// CheckLink returns an error unless path can become a link to a database, as for [Config.SQLiteLink].
-func CheckLink(path string) error { return tenantdb.CheckLink(path) }
+// LockLink returns an error unless path can become a link to a database, as for [Config.SQLiteLink]. It reserves path for
+// one command until unlock is called, and waits for another command until ctx ends.
+func LockLink(ctx context.Context, path string) (unlock func(), err error) {
+	return tenantdb.LockLink(ctx, path)
+}

@@ -49,9 +49,13 @@ The terminal, signals and the exit code are passed on as by "leasenode lock".`,
 			return a.commandExit(err)
 		}
 		if *link != "" { // before the tenant is taken from its owner
-			if err := proxy.CheckLink(*link); err != nil {
+			waiting, cancel := a.withTimeoutPlus(ctx, holder.DefaultTTL) // as for a command that has the key
+			unlock, err := proxy.LockLink(waiting, *link)
+			cancel()
+			if err != nil {
 				return err
 			}
+			defer unlock()
 		}
 		a.queueDiagnostics(a.printDropped) // a stalled terminal must not keep the tenant
 		store, err := openStoreOf(ctx, *url, key)

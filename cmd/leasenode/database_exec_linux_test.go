@@ -293,6 +293,25 @@ func TestExecStoresNothingIfItsLinkIsReplaced(t *testing.T) {
 	require.Empty(t, result.stdout)
 }
 
+func TestExecsWithOneLinkTakeTurns(t *testing.T) {
+	s := newNotesService(t)
+	p := s.startProxy()
+	require.Equal(t, "200 a", p.note("a"))
+	require.Equal(t, "200 x", p.get(p.url+"/t/other/notes?x"))
+	link := filepath.Join(t.TempDir(), "app.db")
+	e := s.edit("k", "--sqlite-link", link)
+	e.notes.database.Store(link)
+
+	impatient := s.launchExec("other", "echo ran", "--sqlite-link", link, "--timeout", "1s").finish(t)
+	require.Contains(t, impatient.stderr, "another command uses this --sqlite-link")
+	require.Empty(t, impatient.stdout)
+	next := s.launchExec("other", readDatabase(), "--sqlite-link", link)
+	require.Equal(t, "ab", e.notes.add("b"))
+	require.Equal(t, exitOK, e.exit(t, "0").code)
+	require.Equal(t, exitOK, next.finish(t).code)
+	require.Equal(t, "200 ab", p.awaitNotes())
+}
+
 func TestExecHintsAtAnUnusedDatabaseAndAnImport(t *testing.T) {
 	s := newNotesService(t)
 	require.Equal(t, "200 a", s.startProxy().note("a"))

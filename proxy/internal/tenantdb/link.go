@@ -2,11 +2,15 @@ package tenantdb
 
 import (
 	"cmp"
+	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
+	"time"
+
+	"github.com/gofrs/flock"
 
 	"github.com/leasenode/leasenode/holder"
 )
@@ -25,6 +29,13 @@ var (
 	// ErrLinkReplaced means that the application may have written to another file than the local copy.
 	ErrLinkReplaced = errors.New("the link of --sqlite-link was replaced or removed, so writes to that path are not stored; " +
 		"the application must change its database only through SQLite")
+	// ErrLinkInUse means that another command has the link.
+	ErrLinkInUse = errors.New("another command uses this --sqlite-link; run one at a time, or give each a path of its own")
+)
+
+const (
+	linkLockSuffix   = "-leasenode-lock"
+	linkLockInterval = 20 * time.Millisecond
 )
 
 // CheckLink returns the error that [Database.Link] would, but leaves path as it is.
@@ -34,6 +45,23 @@ func CheckLink(path string) error {
 		return err
 	}
 	return os.Remove(draft)
+}
+
+// LockLink reserves path for one command, until unlock is called or the process exits. Two commands with one link would
+// both write to the tenant of the later. It waits for another command until ctx ends, and then returns [ErrLinkInUse]. It
+// also returns the errors of [CheckLink], and leaves an empty file beside path.
+func LockLink(ctx context.Context, path string) (unlock func(), err error) {
+	if err := CheckLink(path); err != nil {
+		return nil, err
+	}
+	lock := flock.New(path+linkLockSuffix, flock.SetPermissions(0o644))
+	if _, err := lock.TryLockContext(ctx, linkLockInterval); err != nil {
+		if ctx.Err() != nil {
+			err = fmt.Errorf("%w: %w", context.Cause(ctx), ErrLinkInUse)
+		}
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	return func() { _ = lock.Close() }, nil
 }
 
 // draftLink creates a link to target beside path, unless it could not replace that.
