@@ -35,6 +35,7 @@ func (c *Copy) Checkpoint(ctx context.Context) (complete bool, err error) {
 }
 
 func (c *Copy) checkpoint(ctx context.Context) (complete bool, err error) {
+	defer c.holdCheckpointsBack() // a reset ends with no lock
 	began, err := c.State()
 	if err != nil {
 		return false, err
@@ -66,6 +67,15 @@ func (c *Copy) checkpoint(ctx context.Context) (complete bool, err error) {
 		return complete, nil
 	}
 	return c.catchUpWithWriteLock(ctx)
+}
+
+// holdCheckpointsBack keeps the application's checkpoints from copying frames until the copy's next one, or until it
+// assists them. An automatic one would otherwise finish what a reader has held back, after which the whole file would
+// have to be verified.
+func (c *Copy) holdCheckpointsBack() {
+	if !c.ApplicationCheckpoints() {
+		setLock(c.index, sharedLock, databaseLockRange())
+	}
 }
 
 // catchUpWithWriteLock is the last resort: for transactions that overlap or are very large, and outside Linux.
@@ -125,6 +135,8 @@ func (c *Copy) endReadAndCheckpoint(db *sql.DB) error {
 	if _, err := db.Exec("ROLLBACK"); err != nil {
 		return err
 	}
+	setLock(c.index, noLock, databaseLockRange())
+	defer c.holdCheckpointsBack()
 	return c.runCheckpoint(db)
 }
 

@@ -24,3 +24,21 @@ func TestOverwriteThatKeepsTheTimeIsNoticed(t *testing.T) {
 	})
 	require.ErrorIs(t, r.copy.Verify(), ErrBypassed)
 }
+
+// The application's automatic checkpoint would catch up when its reader ends, and the whole file would have to be read.
+func TestOnlyTheCopyFinishesACheckpointThatAReaderHasHeldBack(t *testing.T) {
+	r := newRecording(t)
+	reader := connect(r.copy.Path())
+	defer reader.Close()
+	_, err := reader.Exec(beginRead)
+	require.NoError(t, err)
+	r.exec("INSERT INTO t VALUES (randomblob(100000))")
+	require.False(t, r.checkpoint())
+	checkpointed := r.copy.checkpointedFrames()
+
+	require.NoError(t, reader.Close())
+	r.exec("PRAGMA wal_autocheckpoint = 1; INSERT INTO t VALUES ('a')")
+	require.Equal(t, checkpointed, r.copy.checkpointedFrames())
+	require.True(t, r.checkpoint())
+	r.compare()
+}
