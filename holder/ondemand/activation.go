@@ -37,10 +37,14 @@ type activation[T any] struct {
 	timer     *time.Timer             // for the next step of a move, or nil
 	restUntil time.Duration           // balancing skips the key until then, because a peer has declined it
 	// offered means that the key has been offered for its current move.
-	offered   bool
-	idle      idleState
-	ranOnPeer bool  // the key has moved here, so if it fails now, this replica is probably at fault
-	workErr   error // set if the work hook has ended the activation
+	offered bool
+	// claimed means that a peer has claimed the key for its current move.
+	claimed    bool
+	invitation invitation
+	pinned     bool // a [Guest] has moved the key here, so balancing leaves it
+	idle       idleState
+	ranOnPeer  bool  // the key has moved here, so if it fails now, this replica is probably at fault
+	workErr    error // set if the work hook has ended the activation
 }
 
 // Check returns nil if the caller of a local route may act and respond for its key. It reads the lease's clock, as
@@ -89,11 +93,19 @@ func (a *activation[T]) stepLocked(event func(*keystate.Key)) {
 		a.noteStoppingLocked()
 	}
 	if a.serving != nil && !to.Responds() {
-		a.cut(cmp.Or(context.Cause(r.config.Lifetime), ErrStopping))
+		a.cut(a.cutCauseLocked())
 		if !a.life.InUse() {
 			wakeup.Signal(a.unused)
 		}
 	}
+}
+
+func (a *activation[T]) cutCauseLocked() error {
+	cause := ErrStopping
+	if a.reason == ReasonRequested {
+		cause = ErrRequested
+	}
+	return cmp.Or(context.Cause(a.replica.config.Lifetime), cause)
 }
 
 // step is stepLocked for a caller without the mutex. It returns the new state.
@@ -147,6 +159,7 @@ func (a *activation[T]) start(l *holder.Lease) error {
 		if l.Held() {
 			a.wastedStart = a.idle.startTook
 		}
+		a.inviteSuccessor(err)
 		a.release()
 		a.recordStartFailure(err)
 	}
@@ -215,7 +228,7 @@ func (a *activation[T]) moveLocked(reason Reason, m keystate.Move) {
 // stayLocked cancels any move, because a peer has declined the key.
 func (a *activation[T]) stayLocked() {
 	a.reason = ""
-	a.offered = false
+	a.offered, a.claimed = false, false
 	a.restUntil = a.replica.clock.Monotonic() + restTime
 	a.stepLocked((*keystate.Key).Stay)
 }
@@ -242,6 +255,8 @@ func (a *activation[T]) run() {
 	interrupted := a.wasInterrupted()
 	if interrupted { // keep the lease through the outage, so that no peer takes the key
 		_ = a.lease.AwaitHeld(r.untilDrain)
+	} else {
+		a.inviteSuccessor(nil)
 	}
 	a.release()
 

@@ -39,7 +39,10 @@ func (b *balancer[T]) tickLocked() {
 
 	// A cheap key has at most short requests, which a move only delays. A costly key has long ones, such as WebSockets,
 	// which a move may disconnect. Those clients all reconnect at once, so fewer such keys move per tick.
-	mayMove := func(a *activation[T]) bool { return len(equals.peers) > 0 || !b.replica.listed.has(a.key) }
+	mayMove := func(a *activation[T]) bool {
+		stays := a.pinned && b.replica.mode == ModeNormal
+		return !stays && (len(equals.peers) > 0 || !b.replica.listed.has(a.key))
+	}
 	cheap, costly := p.cheapestKeysLocked(b.maxOffersLocked(current), mayMove)
 	costly = firstN(costly, current.cuttingPace())
 

@@ -47,11 +47,16 @@
 //
 // A move does not wait for a stream.
 //
+// In [ModeNormal], a move that nobody needs gets 2 min instead of a shorter DrainTimeout. For balance, that counts from
+// the beginning of the oldest request. For a priority, it counts from the claim, and streams are awaited too.
+//
 // # Preparation
 //
-// A peer calls [Config.Prepare] before it claims a key, and the move begins only then. The owner does not wait for
-// that if it stops the key for another reason, is in [ModeEvacuating], or has used up three quarters of the time for
-// its drain. The key then goes to the same peer, whose Prepare is canceled.
+// A peer calls [Config.Prepare] before it claims a key, and claims only as many at a time as it can start without
+// queueing them. The move begins only then.
+//
+// The owner does not wait for that if it stops the key for another reason, is in [ModeEvacuating], or has used up three
+// quarters of the time for its drain. The key then goes to the same peer, whose Prepare is canceled.
 //
 // A drain also moves a key without waiting if it has a long caller, or if [Replica.HandOver] keeps it, so as not to
 // miss a moment without callers. A peer prepares it for as long as it has to stay.
@@ -77,10 +82,15 @@
 //
 // Listed keys are balanced only among the replicas with the same [Config.Priority]. They move to a higher priority once
 // that has been healthy for 10 s, and a drain gives them to the highest. A free key starts as without priorities, so a
-// takeover never waits for a preferred replica.
+// takeover never waits for a preferred replica. A replica that gives up a key after a failure waits for up to 500 ms
+// for the highest priority to ask for it.
 //
 // A handover that lasts less than 16 min doubles the owner's next wait, unless the peer has shut down in good order. See
 // also [Replica.SuspendPriority].
+//
+// # Commands
+//
+// [Inspect] shows the replicas of a service. A [Guest] asks them for moves.
 //
 // # Guarantees
 //

@@ -65,6 +65,14 @@ func newListedKeys[T any](r *Replica[T]) *listedKeys[T] {
 
 func (l *listedKeys[T]) has(key string) bool { return l.keys[key] }
 
+// only returns the listed key if there is exactly one, and otherwise "".
+func (l *listedKeys[T]) only() string {
+	if len(l.keys) != 1 {
+		return ""
+	}
+	return l.replica.config.Keys[0]
+}
+
 // The replica calls the next four methods for every key, listed or not, to keep reservedCount and lookupCount current.
 // A key is "reserved" while it is starting, running or stopping here.
 

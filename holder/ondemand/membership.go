@@ -46,7 +46,9 @@ func (r *Replica[T]) Membership() Membership {
 	contact := g.Contact()
 	m := Membership{Name: g.Name(), Err: contact.Err(time.Now()), Expiries: contact.Expiries}
 	for _, member := range g.Members() {
-		m.Peers = append(m.Peers, peerOf(member))
+		if !member.Guest {
+			m.Peers = append(m.Peers, peerOf(member))
+		}
 	}
 	return m
 }

@@ -8,12 +8,12 @@ import "github.com/leasenode/leasenode/holder/internal/group"
 // A key moves in three steps:
 //
 //  1. Its owner sends an offer to a peer.
-//  2. The peer joins the key's wait queue at the cluster, runs [Config.Prepare], and sends a claim.
+//  2. The peer joins the key's wait queue at the cluster, runs [Config.Prepare], waits for a turn, and sends a claim.
 //  3. The owner stops the key when its callers allow (see package keystate), and releases the lease.
 //     The cluster grants the key to the waiting peer in the same step.
 const (
 	// kindOffer asks the peer to take over a key of the sender. If the message has a Limit, a peer that
-	// already has that many keys declines. If it is Urgent, the peer skips [Config.Prepare].
+	// already has that many keys declines. If it is Urgent, the peer claims it immediately.
 	kindOffer = "offer"
 	// kindPreparing accepts an offer, but asks the owner to keep serving until the claim. The sender repeats it.
 	kindPreparing = "preparing"
@@ -76,6 +76,9 @@ func (p *placer[T]) receive(m group.Message) {
 // receiveEndLocked handles kindEnd. If this replica has offered or assigned the key to the sender, it closes that
 // offer. Otherwise the key was to come from the sender, and this replica stops waiting for it.
 func (p *placer[T]) receiveEndLocked(m group.Message) {
+	if a := p.replica.keys.byKey[m.Key]; a != nil && a.invitation.answer(m.Peer) {
+		return
+	}
 	if o := p.offers.byKey[m.Key]; o != nil && o.to.Name == m.Peer {
 		p.dropOfferLocked(o)
 		return

@@ -9,6 +9,7 @@ type Reason string
 const (
 	ReasonBalance    Reason = "balance"    // the replica had more than its share
 	ReasonPriority   Reason = "priority"   // a peer has a higher [Config.Priority]
+	ReasonRequested  Reason = "requested"  // a [Guest] has asked for the key
 	ReasonDrain      Reason = "drain"      // see [Replica.Drain]
 	ReasonEvacuation Reason = "evacuation" // see [ModeEvacuating]
 	ReasonRejected   Reason = "rejected"   // the key stayed provisional, or [Config.Work] returned [ErrRefused]
@@ -22,6 +23,7 @@ func newMoves() map[Reason]uint64 {
 	return map[Reason]uint64{
 		ReasonBalance:    0,
 		ReasonPriority:   0,
+		ReasonRequested:  0,
 		ReasonDrain:      0,
 		ReasonEvacuation: 0,
 		ReasonRejected:   0,

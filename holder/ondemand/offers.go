@@ -18,6 +18,9 @@ const (
 	offerTimeout = 2 * time.Second
 	// restTime is how long balancing skips a key that a peer has declined.
 	restTime = 5 * time.Second
+	// optionalMoveTimeout is how long a key that could also stay waits for its callers, unless [Config.DrainTimeout] is
+	// longer. It needs a limit, because a subscription never ends.
+	optionalMoveTimeout = 2 * time.Minute
 )
 
 // isAssignment reports whether o is for a free key, instead of one that runs here.
@@ -78,16 +81,28 @@ func (p *placer[T]) receivePreparingLocked(key string, from *peer) (accepted boo
 // receiveClaimLocked begins to move a key that a peer has claimed, and reports whether the peer should wait for it. It
 // should not if the key has left, or is on offer to another peer.
 func (p *placer[T]) receiveClaimLocked(key string, from *peer) (accepted bool) {
+	a := p.replica.keys.byKey[key]
+	if a != nil && a.invitation.answer(from.Name) {
+		return true
+	}
 	o := p.ensureOfferLocked(key, from)
-	if o == nil {
+	switch {
+	case o != nil:
+		p.claimLocked(o)
+	case from.Guest && a != nil && a.life.State().Responds(): // the guest then asks the next owner
+		p.beginMoveLocked(a)
+		if a.reason == ReasonBalance || a.reason == ReasonPriority {
+			a.moveLocked(a.reason, p.requiredMove())
+		}
+	default:
 		return p.isLeavingForLocked(key, from)
 	}
-	p.claimLocked(o)
 	return true
 }
 
 func (p *placer[T]) claimLocked(o *offer[T]) {
 	p.offers.advance(o, offerClaimed)
+	o.running.claimed = true
 	p.beginMoveLocked(o.running)
 }
 
@@ -126,7 +141,34 @@ func (p *placer[T]) beginMoveLocked(a *activation[T]) {
 		a.moveLocked(ReasonEvacuation, r.evacuationMove())
 		return
 	}
-	a.moveLocked(p.preference.reasonLocked(a.key), keystate.Move{Deadline: p.now() + r.config.DrainTimeout})
+	reason, move := p.reasonLocked(a.key), p.requiredMove()
+	switch {
+	case r.mode != ModeNormal:
+	case reason == ReasonPriority:
+		move.Deadline = max(move.Deadline, p.now()+optionalMoveTimeout)
+		move.AwaitsStreams = true
+	case reason == ReasonBalance:
+		// Streams and old subscriptions get no more time, or a new replica could stay empty for long.
+		move.Deadline = max(move.Deadline, a.life.InUseSince(p.now())+optionalMoveTimeout)
+	}
+	a.moveLocked(reason, move)
+}
+
+func (p *placer[T]) requiredMove() keystate.Move {
+	return keystate.Move{Deadline: p.now() + p.replica.config.DrainTimeout}
+}
+
+// reasonLocked returns why a key moves from a replica that could keep it.
+func (p *placer[T]) reasonLocked(key string) Reason {
+	r := p.replica
+	switch o := p.offers.byKey[key]; {
+	case o != nil && o.to.Guest:
+		return ReasonRequested
+	case o != nil && r.listed.has(key) && o.to.Priority > r.config.Priority:
+		return ReasonPriority
+	default:
+		return ReasonBalance
+	}
 }
 
 // dropOfferLocked closes an offer that the peer has not taken up, and decides what becomes of its key.

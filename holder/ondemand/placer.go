@@ -46,7 +46,7 @@ func newPlacer[T any](r *Replica[T]) *placer[T] {
 	p.preference.announced = map[failback.Candidate]bool{}
 	p.group = group.New(group.Config{
 		Store:   r.store,
-		Prefix:  MemberPrefix + r.config.Service + "/",
+		Prefix:  memberPrefixOf(r.config.Service),
 		Owner:   r.holder.Owner(),
 		TTL:     r.config.Holder.TTL,
 		Report:  p.report,
@@ -143,6 +143,8 @@ func (p *placer[T]) reportLocked() group.Report {
 		Draining:  p.replica.draining(),
 		Priority:  p.replica.config.Priority,
 		Failing:   p.preference.isFailingLocked(),
+		Failback:  p.preference.reportLocked(),
+		OnlyKey:   p.replica.listed.only(),
 		Status:    p.replica.status,
 		Suspect:   p.hookFailures.suspect(), // keys keep failing on this replica
 	}

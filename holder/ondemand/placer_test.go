@@ -249,7 +249,7 @@ func TestBalancingMovesManyKeysWithEndlessCallers(t *testing.T) {
 			a.use(key)
 		}
 		b := f.joinOne(config{})
-		time.Sleep(25 * time.Second)
+		time.Sleep(optionalMoveTimeout + 25*time.Second)
 		f.wantBalance(1600, a, b)
 	})
 }
@@ -424,13 +424,13 @@ func TestMembershipBacksOffWhileItsLostLeaseLasts(t *testing.T) {
 	})
 }
 
-// For a minute, both keys get a request of 1.5 s every 100 ms, so neither is ever unused. One must still move.
+// For three minutes, both keys get a request of 1.5 s every 100 ms, so neither is ever unused. One must still move.
 func TestBalancingMovesKeysWhoseCallersOverlap(t *testing.T) {
 	withFleet(t, func(f *fleet) {
 		a := f.joinOne(config{})
 		a.visit(2)
 		b := f.joinOne(config{})
-		for range 600 {
+		for range 1800 {
 			for _, key := range keys(2) {
 				if route, ok := a.Local(key); ok {
 					time.AfterFunc(1500*time.Millisecond, route.Done)

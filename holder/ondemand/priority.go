@@ -1,10 +1,12 @@
 package ondemand
 
 import (
+	"cmp"
 	"math"
 	"slices"
 	"time"
 
+	"github.com/leasenode/leasenode/holder/internal/group"
 	"github.com/leasenode/leasenode/internal/base/failback"
 )
 
@@ -33,6 +35,7 @@ type preference[T any] struct {
 	announced    map[failback.Candidate]bool
 	given        map[string]givenKey
 	failingUntil time.Duration
+	next         failback.Plan // the first that is due, or zero; for the report
 }
 
 type givenKey struct {
@@ -94,6 +97,7 @@ func (f *preference[T]) tickLocked() {
 	now := f.placer.now()
 	var due []failback.Candidate
 	plans := f.tracker.Observe(now, f.candidatesLocked())
+	f.noteNextLocked(plans)
 	for _, plan := range plans {
 		if plan.New {
 			delete(f.announced, plan.Candidate)
@@ -109,6 +113,26 @@ func (f *preference[T]) tickLocked() {
 		return
 	}
 	f.offerLocked(due)
+}
+
+func (f *preference[T]) noteNextLocked(plans []failback.Plan) {
+	var next failback.Plan
+	if len(plans) > 0 {
+		next = slices.MinFunc(plans, func(a, b failback.Plan) int { return cmp.Compare(a.DueAt, b.DueAt) })
+	}
+	if next.Candidate != f.next.Candidate || next.DueAt != f.next.DueAt {
+		f.next = next
+		f.placer.group.Publish()
+	}
+}
+
+// reportLocked returns the next failback, for [Inspect].
+func (f *preference[T]) reportLocked() group.Failback {
+	if f.next.Name == "" {
+		return group.Failback{}
+	}
+	storeTime := f.placer.group.Contact().StoreTime(time.Now())
+	return group.Failback{To: f.next.Name, At: storeTime.Add(f.next.DueAt - f.placer.now())}
 }
 
 // candidatesLocked returns the peers that should have this replica's listed keys. It also excuses those that leave in
@@ -174,15 +198,6 @@ func (f *preference[T]) handOverLocked(a *activation[T], to *peer) {
 	f.placer.offerLocked(a, to.Name, anyShare)
 }
 
-// reasonLocked returns why a key moves from a replica that could keep it.
-func (f *preference[T]) reasonLocked(key string) Reason {
-	o := f.placer.offers.byKey[key]
-	if o != nil && f.replica.listed.has(key) && o.to.Priority > f.replica.config.Priority {
-		return ReasonPriority
-	}
-	return ReasonBalance
-}
-
 // successorLocked returns the peer that gets key in a drain or an evacuation. There must be an available peer.
 func (f *preference[T]) successorLocked(key string) string {
 	current := f.placer.loadsLocked()
@@ -203,14 +218,28 @@ func (f *preference[T]) amongEqualsLocked(l loads) loads {
 	return l
 }
 
-// mostPreferred returns those of choices that have the highest priority. A failing peer comes last.
-func (ps peers) mostPreferred(choices []load) loads {
-	rank := func(l load) int {
-		if ps[l.name].Failing {
-			return -1
-		}
-		return ps[l.name].Priority
+// rankOf returns a replica's priority. A failing one comes last.
+func rankOf(r group.Report) int {
+	if r.Failing {
+		return -1
 	}
+	return r.Priority
+}
+
+// favorite returns the peer that should get a listed key which is about to be free, or nil if any will do.
+func (ps peers) favorite(now time.Duration, mode Mode) *peer {
+	available, _ := ps.available(now, mode)
+	all := len(available)
+	best := ps.mostPreferred(available)
+	if len(best.peers) == all {
+		return nil
+	}
+	return ps[best.least().name]
+}
+
+// mostPreferred returns those of choices that have the highest rank.
+func (ps peers) mostPreferred(choices []load) loads {
+	rank := func(l load) int { return rankOf(ps[l.name].Report) }
 	highest := math.MinInt
 	for _, l := range choices {
 		highest = max(highest, rank(l))

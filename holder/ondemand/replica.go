@@ -20,6 +20,8 @@ var (
 	ErrRefused = errors.New("the key is refused")
 	// ErrStopping is the cause of [Route.Context], and of the context of [Config.Work], when the key moves or stops.
 	ErrStopping = errors.New("the replica is giving up the key, or shutting down")
+	// ErrRequested wraps ErrStopping, and takes its place if a [Guest] has asked for the move.
+	ErrRequested = fmt.Errorf("%w: a command has asked for it", ErrStopping)
 )
 
 const (

@@ -48,10 +48,22 @@ func (c *Contact) succeed(now time.Time, storeTime lease.Instant) {
 	c.storeTime = storeTime
 }
 
+// StoreTime estimates the store's clock. It is only for display.
+func (c Contact) StoreTime(now time.Time) lease.Instant {
+	return c.storeTime.Add(now.Sub(c.succeededAt))
+}
+
+// Rejection returns the error of the latest attempt, unless that was an outage.
+func (c Contact) Rejection() error {
+	if c.err == nil || isOutage(c.err) {
+		return nil
+	}
+	return c.err
+}
+
 // inOutage reports whether the store has been unavailable for about as long as it takes to fence a lease.
 func (c Contact) inOutage(now time.Time) bool {
-	rejected := c.err != nil && !isOutage(c.err)
-	return !rejected && !c.succeededAt.IsZero() && now.Sub(c.succeededAt) >= c.ttl/10*7
+	return c.Rejection() == nil && !c.succeededAt.IsZero() && now.Sub(c.succeededAt) >= c.ttl/10*7
 }
 
 // Err returns nil unless the latest attempt has failed, or is overdue.

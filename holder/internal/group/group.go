@@ -38,8 +38,8 @@ const (
 	nameBytes = 10
 	// maxOutbox limits the messages that wait to be published. Further ones are lost.
 	maxOutbox = 10_000
-	// republishGrace is how long a member that has released its lease has to acquire it again.
-	republishGrace = 2 * time.Second
+	// RepublishGrace is how long a member that has released its lease has to acquire it again.
+	RepublishGrace = 2 * time.Second
 	leaveTimeout   = time.Second
 	// contactInterval limits the time between two calls to the store during an outage, and always for a member with a
 	// status. Members thus see an outage begin and end at about the same time.
@@ -62,6 +62,20 @@ type Report struct {
 	Failing  bool `json:"failing,omitempty"`
 	// Status is defined by the member's program.
 	Status string `json:"status,omitempty"`
+	// Guest means that the member is a command, and no replica.
+	Guest bool `json:"guest,omitempty"`
+
+	// The members do not read the remaining fields, which are for operators.
+
+	// OnlyKey is the member's listed key, if it has exactly one. Its owner is the service's leader.
+	OnlyKey  string   `json:"only_key,omitempty"`
+	Failback Failback `json:"failback,omitzero"`
+}
+
+// Failback is when a member will offer its listed keys to the member named To, by the store's clock.
+type Failback struct {
+	To string        `json:"to"`
+	At lease.Instant `json:"at"`
 }
 
 // Member is another member.
@@ -112,6 +126,7 @@ type Group struct {
 
 	mu        sync.Mutex
 	members   map[string]Member // by key
+	synced    bool              // members has been listed
 	published Report
 	outbox    []Message
 	contact   Contact
@@ -158,9 +173,16 @@ func (g *Group) Members() []Member {
 	// While this member cannot reach the store, it would not see another acquire its lease again.
 	knownUntil := cmp.Or(g.contact.tryingSince, time.Now())
 	maps.DeleteFunc(g.members, func(_ string, m Member) bool {
-		return !m.releasedAt.IsZero() && knownUntil.Sub(m.releasedAt) > republishGrace
+		return !m.releasedAt.IsZero() && knownUntil.Sub(m.releasedAt) > RepublishGrace
 	})
 	return slices.Collect(maps.Values(g.members))
+}
+
+// Synced reports whether the members have been listed, or the store has rejected that.
+func (g *Group) Synced() bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.synced
 }
 
 // Send publishes m together with the current report. It does not block.
@@ -197,7 +219,7 @@ func (g *Group) Run(ctx context.Context) {
 	watching.Go(func() { follower.Run(ctx, g.cfg.Store) })
 	g.publishLoop(ctx)
 
-	// Publish once more before leaving, because the others act on the last report for republishGrace.
+	// Publish once more before leaving, because the others act on the last report for RepublishGrace.
 	leaving, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveTimeout)
 	defer cancel()
 	if err := g.publish(leaving); err == nil {
@@ -397,6 +419,7 @@ func (g *Group) resetMembers(held map[string]lease.Record) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	clear(g.members)
+	g.synced = true
 	for _, r := range held {
 		g.addLocked(r)
 	}
@@ -404,12 +427,17 @@ func (g *Group) resetMembers(held map[string]lease.Record) {
 
 // addLocked adds or updates the member that holds the lease r. If r has no valid report, it removes the member.
 func (g *Group) addLocked(r lease.Record) {
-	m := Member{Name: r.Key[len(g.cfg.Prefix):], Owner: r.Owner, Epoch: r.Epoch}
-	if err := json.Unmarshal([]byte(r.Attributes[reportAttribute]), &m.Report); err == nil {
+	if m, ok := memberOf(r, g.cfg.Prefix); ok {
 		g.members[r.Key] = m
 	} else {
 		delete(g.members, r.Key)
 	}
+}
+
+func memberOf(r lease.Record, prefix string) (m Member, ok bool) {
+	m = Member{Name: r.Key[len(prefix):], Owner: r.Owner, Epoch: r.Epoch}
+	err := json.Unmarshal([]byte(r.Attributes[reportAttribute]), &m.Report)
+	return m, err == nil && len(m.Name) == nameBytes
 }
 
 // applyEvent updates the member list for a change of another member's lease.

@@ -67,6 +67,8 @@ func (k *Key) Moving() bool { return k.move != nil && k.state.Running() }
 type Move struct {
 	// Deadline is when the key stops waiting for long requests.
 	Deadline time.Duration
+	// AwaitsStreams makes the key wait for streams too, until Deadline.
+	AwaitsStreams bool
 	// Keep, if not nil, forbids cutting any use, until another move replaces this one. Even past Deadline, the key then
 	// serves while it has a long request or a stream, or while Keep() returns true.
 	Keep func() bool
@@ -173,7 +175,7 @@ type blocker uint8
 
 const (
 	notBlocked       blocker = iota
-	blockedByRequest         // a long request
+	blockedByRequest         // a long request, or a stream with [Move.AwaitsStreams]
 	blockedByKeep            // a stream that must not be cut, or the result of [Move.Keep]
 )
 
@@ -181,7 +183,7 @@ func (k *Key) blockerOf(m Move, now time.Duration) blocker {
 	forbidsCuts := m.Keep != nil
 	waitsForRequests := forbidsCuts || now < m.Deadline
 	switch {
-	case waitsForRequests && k.hasLongRequest(now):
+	case waitsForRequests && (k.hasLongRequest(now) || (m.AwaitsStreams && k.streams > 0)):
 		return blockedByRequest
 	case forbidsCuts && (k.streams > 0 || m.Keep()):
 		return blockedByKeep

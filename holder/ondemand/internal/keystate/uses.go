@@ -27,6 +27,14 @@ func (k *Key) Requests() int { return k.requests.Len() }
 // InUse reports whether a request or a stream is open.
 func (k *Key) InUse() bool { return k.requests.Len()+k.streams > 0 }
 
+// InUseSince returns when the oldest request has begun, or now if there is none.
+func (k *Key) InUseSince(now time.Duration) time.Duration {
+	if oldest := k.requests.Front(); oldest != nil {
+		return useOf(oldest).began
+	}
+	return now
+}
+
 // Begin adds a request.
 func (k *Key) Begin(now time.Duration) *Use {
 	u := &Use{began: now, fences: k.fences}

@@ -27,7 +27,7 @@ export function replicasOf(members, leases) {
   const replicas = [];
   for (const member of members) {
     const report = reportOf(member);
-    if (report === null) continue;
+    if (report === null || report.guest === true) continue; // a guest is a command
     replicas.push({
       id: member.key,
       service: member.key.slice(MEMBER_PREFIX.length, member.key.lastIndexOf('/')),

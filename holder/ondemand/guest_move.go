@@ -1,0 +1,179 @@
+package ondemand
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/internal/group"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// RefusedMoveError means that [Guest.Move] has changed nothing.
+type RefusedMoveError struct{ Reason string }
+
+func (e *RefusedMoveError) Error() string { return e.Reason }
+
+func refuseMove(format string, args ...any) error {
+	return &RefusedMoveError{fmt.Sprintf(format, args...)}
+}
+
+// Moved is the result of [Guest.Move]. From equals To if the key was there already.
+type Moved struct {
+	From, To Peer
+	Epoch    uint64
+}
+
+// Move hands a running key to the replica at an address, whose scheme may be omitted. It returns when that serves the
+// key. Balancing then leaves the key there, unless the replica is offloading.
+//
+// It returns a [*RefusedMoveError] if the move cannot begin, or if a higher priority would undo it. After any other error,
+// the key may have moved or not, and it is safe to retry.
+func (g *Guest) Move(ctx context.Context, key, address string) (Moved, error) {
+	moved, err := g.planMove(ctx, key, address)
+	if err != nil {
+		return Moved{}, err
+	}
+	if moved.From != moved.To {
+		moved.Epoch, err = g.handOver(ctx, key, moved.To)
+		if err != nil {
+			return Moved{}, err
+		}
+	}
+	return moved, g.awaitServing(ctx, key, moved)
+}
+
+func (g *Guest) planMove(ctx context.Context, key, address string) (Moved, error) {
+	current, err := g.get(ctx, key)
+	if err != nil {
+		return Moved{}, err
+	}
+	listing, cancel := context.WithTimeout(ctx, AnswerTimeout)
+	defer cancel()
+	replicas, err := Inspect(listing, g.store, g.service)
+	if err != nil {
+		return Moved{}, err
+	}
+	return decideMove(current, replicas, address)
+}
+
+// decideMove has no side effects.
+func decideMove(current lease.Result, replicas []ReplicaInfo, address string) (Moved, error) {
+	to, found := replicaAt(replicas, address)
+	from := slices.IndexFunc(replicas, func(r ReplicaInfo) bool { return r.Owner == current.Record.Owner })
+	better := slices.IndexFunc(replicas, func(r ReplicaInfo) bool {
+		return r.Priority > to.Priority && r.Accepting && !r.Suspended
+	})
+	switch {
+	case !found:
+		return Moved{}, refuseMove("no replica has the address %q", address)
+	case current.Remaining <= 0:
+		return Moved{}, refuseMove("the key has no owner, so there is nothing to move")
+	case from < 0:
+		return Moved{}, refuseMove("the key's owner, %q, is not a replica of the service", current.Record.Owner)
+	case replicas[from].Peer == to.Peer:
+	case !to.Accepting:
+		return Moved{}, refuseMove("the replica at %q takes no keys, because it is full, unhealthy or shutting down", to.Address)
+	case better >= 0:
+		return Moved{}, refuseMove("the replica at %q would take the key back, because its priority is %d and the target's %d; "+
+			"stop that replica, or restart the target with its priority", replicas[better].Address, replicas[better].Priority, to.Priority)
+	}
+	return Moved{From: replicas[from].Peer, To: to.Peer, Epoch: current.Record.Epoch}, nil
+}
+
+// replicaAt prefers a replica that takes keys, because the previous process at an address stays listed for a while.
+func replicaAt(replicas []ReplicaInfo, address string) (at ReplicaInfo, found bool) {
+	for _, r := range replicas {
+		matches := r.Address == address || strings.HasSuffix(r.Address, "://"+address)
+		if matches && !at.Accepting {
+			at, found = r, true
+		}
+	}
+	return at, found
+}
+
+// handOver returns the epoch at which the target has been granted the key.
+func (g *Guest) handOver(ctx context.Context, key string, to Peer) (epoch uint64, err error) {
+	target := g.converse(to.Owner, kindClaim, echoKey) // only checks that the target is alive
+	if err := g.awaitPeer(ctx, target); err != nil {
+		return 0, fmt.Errorf("the replica at %q: %w", to.Address, err)
+	}
+	defer func() {
+		if err != nil {
+			g.group.Send(group.Message{Peer: to.Name, Kind: kindEnd, Key: key})
+		}
+	}()
+	if err := g.offer(ctx, group.Message{Peer: to.Name, Kind: kindOffer, Key: key}); err != nil {
+		return 0, fmt.Errorf("the replica at %q: %w", to.Address, err)
+	}
+
+	claim := g.converse("", kindClaim, key)
+	defer func() { claim.end() }()
+	for {
+		hasGivenUp := g.count(to.Name, kindEnd, key) > 0 || !target.findPeer()
+		current, err := g.get(ctx, key)
+		switch owner := current.Record.Owner; {
+		case err != nil:
+			return 0, err
+		case owner == to.Owner:
+			return current.Record.Epoch, nil
+		case hasGivenUp:
+			return 0, fmt.Errorf("the replica at %q has stopped waiting for the key", to.Address)
+		case owner != claim.owner:
+			claim = g.converse(owner, kindClaim, key)
+		}
+		if _, err := claim.step(); err != nil {
+			return 0, fmt.Errorf("the owner, %q: %w", claim.owner, err)
+		}
+		if !wakeup.Sleep(ctx, pollInterval) {
+			return 0, context.Cause(ctx)
+		}
+	}
+}
+
+// awaitPeer waits until the guest's watch shows a replica, and so would show its responses.
+func (g *Guest) awaitPeer(ctx context.Context, c *conversation) error {
+	for c.peer == "" {
+		if _, err := c.step(); err != nil {
+			return err
+		}
+		if !wakeup.Sleep(ctx, guestPollInterval) {
+			return context.Cause(ctx)
+		}
+	}
+	return nil
+}
+
+// awaitServing returns when the start of the key has succeeded. A replica declines kindPreparing until then.
+func (g *Guest) awaitServing(ctx context.Context, key string, moved Moved) error {
+	probe := g.converse(moved.To.Owner, kindPreparing, key)
+	defer probe.end()
+	for wakeup.Sleep(ctx, pollInterval) {
+		serving, err := probe.step()
+		if errors.Is(err, ErrNoAnswer) { // a start can take any time, and the lease shows that the replica is alive
+			probe.acceptedAt = time.Now()
+		} else if err != nil {
+			return fmt.Errorf("the replica at %q: %w", moved.To.Address, err)
+		}
+		current, err := g.get(ctx, key)
+		switch {
+		case err != nil:
+			return err
+		case current.Record.Epoch != moved.Epoch || current.Remaining <= 0:
+			return fmt.Errorf("the replica at %q has given the key up again; its log says why", moved.To.Address)
+		case serving:
+			return nil
+		}
+	}
+	return context.Cause(ctx)
+}
+
+func (g *Guest) get(ctx context.Context, key string) (lease.Result, error) {
+	ctx, cancel := context.WithTimeout(ctx, AnswerTimeout)
+	defer cancel()
+	return g.store.Get(ctx, lease.GetRequest{Key: key})
+}

@@ -1,0 +1,83 @@
+package ondemand
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/leasenode/leasenode/holder/internal/group"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// ReplicaInfo is what a replica has last published about itself.
+type ReplicaInfo struct {
+	Peer
+	// Keys counts the keys that it runs or is about to get. It can be off by 2%.
+	Keys int
+	// Accepting is false while it is full, draining or not in [ModeNormal]. Suspect means that its latest keys have
+	// failed to start.
+	Accepting, Draining, Suspect bool
+	// Priority is its [Config.Priority], which the others disregard while it is Suspended.
+	Priority  int
+	Suspended bool
+	// Leads is the key that it holds, if that is the only one in its [Config.Keys].
+	Leads string
+	// FailbackDue means that a peer will offer it listed keys for its priority, after FailbackIn. That is 0 once the
+	// handover has begun.
+	FailbackDue bool
+	FailbackIn  time.Duration
+}
+
+// Inspect returns the replicas of a service, ordered by address and owner. One that has lost its host remains for up to
+// a TTL, and any other for 2 s. It needs permission to read the keys and the prefix of [Config.Service], and returns the
+// errors of the store.
+func Inspect(ctx context.Context, store lease.Store, service string) ([]ReplicaInfo, error) {
+	members, now, err := group.List(ctx, store, memberPrefixOf(service))
+	if err != nil {
+		return nil, fmt.Errorf("list the replicas of %q: %w", service, err)
+	}
+	members = slices.DeleteFunc(members, func(m group.Member) bool { return m.Guest })
+	leaders, err := readLeaders(ctx, store, members)
+	if err != nil {
+		return nil, err
+	}
+
+	replicas := make([]ReplicaInfo, len(members))
+	for i, m := range members {
+		replicas[i] = ReplicaInfo{
+			Peer: peerOf(m), Keys: m.Keys, Accepting: m.Accepting, Draining: m.Draining, Suspect: m.Suspect,
+			Priority: m.Priority, Suspended: m.Failing, Leads: leaders[m.Owner],
+		}
+		if giver := slices.IndexFunc(members, func(g group.Member) bool { return g.Failback.To == m.Name }); giver >= 0 {
+			replicas[i].FailbackDue = true
+			replicas[i].FailbackIn = max(0, members[giver].Failback.At.Sub(now))
+		}
+	}
+	slices.SortFunc(replicas, func(a, b ReplicaInfo) int {
+		return cmp.Or(cmp.Compare(a.Address, b.Address), cmp.Compare(a.Owner, b.Owner))
+	})
+	return replicas, nil
+}
+
+// readLeaders returns the keys that are some member's only listed key, by their owner.
+func readLeaders(ctx context.Context, store lease.Store, members []group.Member) (map[string]string, error) {
+	leaders, read := map[string]string{}, map[string]bool{"": true}
+	for _, m := range members {
+		if read[m.OnlyKey] {
+			continue
+		}
+		read[m.OnlyKey] = true
+		current, err := store.Get(ctx, lease.GetRequest{Key: m.OnlyKey})
+		if err != nil {
+			return nil, fmt.Errorf("read %q: %w", m.OnlyKey, err)
+		}
+		if current.Remaining > 0 {
+			leaders[current.Record.Owner] = m.OnlyKey
+		}
+	}
+	return leaders, nil
+}
+
+func memberPrefixOf(service string) string { return MemberPrefix + service + "/" }
