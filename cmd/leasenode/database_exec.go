@@ -25,7 +25,7 @@ func (a *app) databaseExecCommand() *cobra.Command {
 the path of its database in LEASENODE_DATABASE, and LEASENODE_KEY and LEASENODE_EPOCH as in
 the headers of a request. If it has a fixed path instead, name that in --sqlite-link.
 
-The tenant is taken from its owner, as for an import. Its requests wait, and then get 503.
+The tenant's owner hands it over, as for an import. New requests wait, and then get 503.
 If another command has the tenant, this one waits for it, up to --timeout plus the rest of
 its lease.
 
@@ -77,7 +77,7 @@ The terminal, signals and the exit code are passed on as by "leasenode lock".`,
 			if err != nil {
 				return err
 			}
-			return a.takeOver(ctx, c, key, func(l *holder.Lease) error {
+			return a.takeOver(ctx, c, key, byHandover, func(l *holder.Lease) error {
 				return a.editDatabase(ctx, store, l, execution{a.execCommand(l, command), *link})
 			})
 		}))

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
+	"io"
 	"net/http"
 	"os"
 	"os/exec"
@@ -129,6 +130,56 @@ func TestExecDoesNotEvictAnother(t *testing.T) {
 	require.Equal(t, exitOK, e.exit(t, "0").code)
 	require.Equal(t, exitOK, next.finish(t).code)
 	require.Equal(t, "200 ab", p.awaitNotes())
+}
+
+func TestExecAndImportLetRequestsFinish(t *testing.T) {
+	for name, launchCommand := range map[string]func(s *notesService, file string) *program{
+		"exec": func(s *notesService, _ string) *program { return s.launchExec("k", readDatabase()) },
+		"import": func(s *notesService, file string) *program {
+			return launch(s.t, "database", "import", "tenants/k", file, "--sqlite", s.store, "--endpoints", s.cluster.Endpoints()[0])
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newNotesService(t)
+			p := s.startProxy()
+			require.Equal(t, "200 a", p.note("a"))
+			file := filepath.Join(t.TempDir(), "k.db")
+			require.Equal(t, exitOK, s.export(file).code)
+			response, err := p.http.Get(p.url + "/t/k/stream?b")
+			require.NoError(t, err)
+			defer response.Body.Close()
+
+			awaitKeys := func(n string) {
+				polltest.Eventually(t, waitTimeout, "the owner reports "+n+" keys", func() bool {
+					return strings.Contains(s.succeed("service", "status", "tenants", "-o", "json").stdout, `"keys":`+n)
+				})
+			}
+			awaitKeys("1")
+			command := launchCommand(s, file)
+			awaitKeys("0") // it has accepted the handover
+			p.proceed <- struct{}{}
+			body, err := io.ReadAll(response.Body)
+			require.NoError(t, err)
+			require.Equal(t, "ab", string(body))
+			result := command.finish(t)
+			require.Equal(t, outcome{code: exitOK, stdout: result.stdout}, result)
+		})
+	}
+}
+
+func TestExecEvictsAnOwnerThatIsNoReplica(t *testing.T) {
+	s := newNotesService(t)
+	p := s.startProxy()
+	require.Equal(t, "200 a", p.note("a"))
+	p.terminate(t)
+	p.finish(t)
+	holding := launch(t, "lock", "tenants/k", "--ttl", "3s", "--endpoints", s.cluster.Endpoints()[0], "--", "sh", "-c", "echo held; sleep 600")
+	polltest.Eventually(t, waitTimeout, "the key is held", func() bool { return holding.stdout.String() != "" })
+
+	result := s.exec("k", readDatabase())
+	require.Equal(t, exitOK, result.code, result.stderr)
+	require.Regexp(t, "evicting .* not a replica", result.stderr)
+	require.NotEqual(t, exitOK, holding.finish(t).code)
 }
 
 func TestExecPassesOnSignals(t *testing.T) {
@@ -358,11 +409,11 @@ func TestExecMakesTheLeaderLogNoWarning(t *testing.T) {
 	require.Equal(t, exitOK, s.exec("main", readDatabase()).code)
 	completeStart(2)
 	require.Contains(t, p.stderr.String(), "cutting the streams")
-	require.Contains(t, p.stderr.String(), "cause=evicted")
+	require.NotContains(t, p.stderr.String(), "evicted")
 	require.NotContains(t, p.stderr.String(), "[WARN]")
 }
 
-// The evicted owner has the only copy of its last upload.
+// The owner has the only copy of its last upload.
 func TestExecLetsTheOwnerRepairTheStore(t *testing.T) {
 	s := newNotesService(t)
 	p := s.startProxy("--ttl", "10s")

@@ -162,6 +162,7 @@ func (a *app) addCommands(root *cobra.Command) {
 		a.forgetCommand(),
 		a.lockCommand(),
 		a.proxyCommand(),
+		a.serviceCommand(),
 		a.databaseCommand(),
 		a.evictCommand(),
 		a.retireCommand(),

@@ -166,7 +166,7 @@ func (a *app) suggest(command string, r lease.Record, more ...string) string {
 // suggestFor returns a command line for a key. It repeats the flags for the cluster that the user has typed. A key
 // that starts with a dash goes last, after "--", so that it is not taken for a flag.
 func (a *app) suggestFor(command, key string, flags ...string) string {
-	words := []string{command}
+	words := strings.Fields(command)
 	if !strings.HasPrefix(key, "-") {
 		words = append(words, key)
 	}

@@ -101,7 +101,7 @@ func (h hosts) awaitLeader(host string) {
 	polltest.Eventually(h.t, failbackTimeout, host+" to lead", func() bool { return h.leads(host) })
 }
 
-func preferReplica(h hosts, preferred, switchOver, check string) {
+func preferReplica(h hosts, preferred, status, switchOver string) {
 	app, err := filepath.Abs("../../../jepsen-like/internal/sqlitetest/testdata/leader.py")
 	require.NoError(h.t, err)
 	h.install("python3 " + app)
@@ -125,13 +125,20 @@ func preferReplica(h hosts, preferred, switchOver, check string) {
 	big := startOn("big", preferred)
 	addNote("big", small)
 
-	small.stop()
-	small = startOn("small", switchOver)
-	addNote("small", big)
-	require.Contains(h.t, h.shell(check), small.addr)
+	require.Regexp(h.t, big.addr+` +leader +healthy +10 +1 `, h.shell(status))
 
-	small.stop()
-	addNote("big", startOn("small", usual))
+	spare := startOn("spare", preferred)
+	polltest.Eventually(h.t, failbackTimeout, "the standby to be listed", func() bool {
+		return regexp.MustCompile(spare.addr + ` +replica +healthy`).MatchString(h.shell(status))
+	})
+	_, err = h.try(strings.Replace(switchOver, "10.0.0.2:8080", small.addr, 1))
+	require.Error(h.t, err, "a lower priority")
+	require.Contains(h.t, h.shell(strings.Replace(switchOver, "10.0.0.2:8080", spare.addr, 1)), "moved web/main")
+	require.True(h.t, h.leads("spare"))
+	addNote("spare", small)
+
+	spare.stop()
+	addNote("big", small)
 }
 
 func preferLock(h hosts, preferred, other, failBack string) {
