@@ -63,7 +63,10 @@ func (s *seededRun) run() {
 	random := rand.New(rand.NewPCG(s.seed, 0))
 	fork := func() *rand.Rand { return rand.New(rand.NewPCG(s.seed, random.Uint64())) }
 	s.keys = []string{"k1", "k2", "k3"}
-	faults := seededFaults()
+	faults := slices.Concat(seededFaults(), execFaults())
+	if !s.hasPriorities() { // they would refuse every move
+		faults = append(faults, moveFaults()...)
+	}
 	switch s.seed % 3 {
 	case 0:
 		s.config.Callback = "/hook"
@@ -106,11 +109,13 @@ func (s *seededRun) run() {
 	}
 }
 
+func (s *seededRun) hasPriorities() bool { return s.seed%6 == 2 }
+
 // launchInPlace launches the replica for s.live[i]. In every other run with a leader, i is its priority.
 func (s *seededRun) launchInPlace(i int) *notesReplica {
 	s.launching.Lock()
 	defer s.launching.Unlock()
-	if s.seed%6 == 2 {
+	if s.hasPriorities() {
 		s.config.Priority = i
 	}
 	return s.launch()

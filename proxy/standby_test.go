@@ -7,7 +7,6 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"log/slog"
 	"maps"
 	"os"
 	"path/filepath"
@@ -91,7 +90,6 @@ func TestOwnerStoresVanishedFilesWithinAnHour(t *testing.T) {
 // standbyFaults change the database or a standby's copy behind its back. The leaders that follow show the result.
 func standbyFaults() []seededFault {
 	return []seededFault{
-		{"exec", editing(execNote)},
 		{"import", editing(importNote)},
 		{"standby's disk full", nemesis.fillStandbyDisk},
 		{"standby's copy damaged", nemesis.damageStandbys},
@@ -147,16 +145,12 @@ type edit func(n nemesis, store *tenantdb.Store, held *holder.Lease, note string
 func editing(change edit) func(nemesis, *notesReplica, string) bool {
 	return func(n nemesis, _ *notesReplica, key string) bool {
 		store := tenantdb.NewStore(&faultyStore{memoryStore: n.objects}, n.config.Service)
-		h, err := holder.New(n.memory, holder.Config{TTL: time.Minute, Clock: n.clock, Logger: slog.New(slog.DiscardHandler)})
-		if err != nil || store.Bind(n.Context(), n.memory, n.clock) != nil {
+		if store.Bind(n.Context(), n.memory, n.clock) != nil {
 			return false
 		}
-		defer h.Close()
-		crash := time.AfterFunc(time.Second, func() { n.crashRun() })
-		defer crash.Stop()
-		ctx, cancel := context.WithTimeout(n.Context(), 5*time.Second)
-		defer cancel()
-		held, err := h.Await(ctx, n.config.Service+"/"+key)
+		c := n.beginCommand(time.Minute)
+		defer c.exit()
+		held, err := c.take(key)
 		if err != nil {
 			return false
 		}

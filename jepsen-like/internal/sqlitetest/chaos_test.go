@@ -80,6 +80,9 @@ func TestSQLiteChaos(t *testing.T) {
 	for store, c := range covered {
 		t.Cleanup(func() { c.check(t, store) }) // after the parallel subtests
 	}
+	for store := range covered {
+		t.Run("commands-"+store, func(t *testing.T) { h.runCommands(t, proxy, store) })
+	}
 	for seed := *first; seed < *first+*seeds; seed++ {
 		for name, application := range applications {
 			for store, c := range covered {
@@ -117,6 +120,7 @@ type trial struct {
 	store       string // dir or s3
 	faults      string
 	seed        int
+	environment string // if set, the directory in which each replica saves its variables
 }
 
 // outcome is what the harness has left after a trial.
@@ -178,6 +182,9 @@ func (h harness) replicaCommand(tr trial, location string) []string {
 	}
 	if slices.Contains(tr.application, mixedApp) { // only a start callback can choose the page size
 		proxy = append(proxy, "--callback", "/events")
+	}
+	if tr.environment != "" {
+		proxy = slices.Concat(savingEnvironment(tr.environment, location), proxy)
 	}
 	return slices.Concat(proxy, []string{"--"}, tr.application)
 }

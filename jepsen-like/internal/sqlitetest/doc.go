@@ -6,4 +6,5 @@
 // with low thresholds, so that small databases are merged, cached and cleaned up too.
 //
 // testdata/leader.py runs with --key main and priorities, so that failbacks coincide with the faults.
+// Two further trials run "database exec" and "service move" during the faults, and kill some of those commands.
 package sqlitetest
