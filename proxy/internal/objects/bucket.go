@@ -225,7 +225,7 @@ func newBody(content *io.SectionReader, progress func()) io.ReadSeeker {
 
 func contentMD5(content *io.SectionReader) (*string, error) {
 	hash := md5.New()
-	_, err := io.Copy(hash, io.NewSectionReader(content, 0, content.Size()))
+	_, err := io.CopyN(hash, io.NewSectionReader(content, 0, content.Size()), content.Size()) // sizes its buffer to fit
 	return new(base64.StdEncoding.EncodeToString(hash.Sum(nil))), err
 }
 

@@ -494,3 +494,17 @@ func TestNewDatabaseIsAnEmptyFileUntilItsAcceptance(t *testing.T) {
 	require.Equal(t, "8192", o.query("PRAGMA page_size"))
 	require.Equal(t, "1", o.query("PRAGMA auto_vacuum"))
 }
+
+func TestCloseAfterExitReleasesWhenTheStoreHasEverything(t *testing.T) {
+	s := newService(t)
+	o := s.replica().start(acme).write("a")
+	o.commit("b")
+	released := false
+	require.NoError(t, o.CloseAfterExit(t.Context(), func() {
+		released = true
+		require.FileExists(t, o.Path(), "deleting the copy can wait")
+		require.Equal(t, "ab", s.replica().start(acme).notes())
+	}))
+	require.True(t, released)
+	require.NoFileExists(t, o.Path())
+}

@@ -1,7 +1,6 @@
 package local
 
 import (
-	"bufio"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -274,11 +273,11 @@ func (c *Copy) writeFile(ctx context.Context, source pageSource) (catalog.File, 
 	}
 	defer output.Close()
 
-	buffer := bufio.NewWriterSize(output, 32<<10)
-	encoder, err := ltx.NewEncoder(buffer)
+	encoder, done, err := borrowEncoder(ctx, output)
 	if err != nil {
 		return f, err
 	}
+	defer done()
 
 	err = encoder.EncodeHeader(ltx.Header{
 		Version:   ltx.Version,
@@ -293,10 +292,10 @@ func (c *Copy) writeFile(ctx context.Context, source pageSource) (catalog.File, 
 		return f, err
 	}
 
-	if err := source.encode(ctx, encoder, since); err != nil {
+	if err := source.encode(ctx, &encoder.Encoder, since); err != nil {
 		return f, err
 	}
-	if err := buffer.Flush(); err != nil {
+	if err := encoder.buffer.Flush(); err != nil {
 		return f, err
 	}
 	f.Size, err = output.Seek(0, io.SeekCurrent)

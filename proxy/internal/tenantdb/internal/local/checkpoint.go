@@ -104,6 +104,9 @@ func (c *Copy) isWALInUse() bool {
 func (c *Copy) catchUp(ctx context.Context) (complete bool, err error) {
 	idle := connect(c.Path())
 	defer func() { _ = idle.Close() }()
+	if err := prepareToWrite(idle); err != nil {
+		return false, unlessBusy(err)
+	}
 	if _, err := idle.Exec("BEGIN"); err != nil { // for the first step to end
 		return false, unlessBusy(err)
 	}

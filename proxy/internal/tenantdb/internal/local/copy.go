@@ -116,6 +116,9 @@ func (c *Copy) Attach(ctx context.Context) (stored State, err error) {
 }
 
 func (c *Copy) attach() (err error) {
+	if err := prepareToWrite(c.reader); err != nil {
+		return err
+	}
 	var mode string
 	if err := c.reader.QueryRow("PRAGMA journal_mode = WAL").Scan(&mode); err != nil {
 		return err
@@ -130,6 +133,9 @@ func (c *Copy) attach() (err error) {
 	}
 	writer := connect(c.Path())
 	defer writer.Close()
+	if err := prepareToWrite(writer); err != nil {
+		return err
+	}
 	userVersion, err := makeFirstCommit(writer)
 	if err != nil {
 		return err

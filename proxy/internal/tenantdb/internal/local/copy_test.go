@@ -103,3 +103,16 @@ func TestClosedCopyLeavesNothingToCheckpoint(t *testing.T) {
 	require.NoError(t, err)
 	require.Zero(t, info.Size())
 }
+
+// The limit on statements must keep SQLite from parsing a table, and from nothing that a copy does.
+func TestCopyDoesNotParseTheSchema(t *testing.T) {
+	r := newRecording(t)
+	r.exec("CREATE TABLE customers (id INTEGER PRIMARY KEY, name TEXT NOT NULL, address TEXT NOT NULL)")
+	require.True(t, r.checkpoint())
+	_, err := r.copy.reader.Exec("SELECT * FROM customers")
+	require.ErrorContains(t, err, "no such table")
+	var synchronous int
+	require.NoError(t, r.copy.reader.QueryRow("PRAGMA synchronous").Scan(&synchronous))
+	require.Zero(t, synchronous)
+	r.compare()
+}

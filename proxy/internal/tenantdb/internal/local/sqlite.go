@@ -23,13 +23,30 @@ import (
 // busyTimeout is how long one attempt waits for a lock of the application.
 const busyTimeout = 250 * time.Millisecond
 
-// connect returns a pool of one connection, so that a transaction can span several calls of Exec. It never
-// calls fsync, because no copy is used after a crash.
+// connect returns a pool of one connection, so that a transaction can span several calls of Exec.
 //
-// The application's SQLite may accept a schema that this one does not. With writable_schema, which must come first,
-// SQLite skips what it cannot parse.
-func connect(path string) *sql.DB {
-	return connectWith(path, "_pragma="+url.QueryEscape("writable_schema(ON); PRAGMA synchronous(OFF)"))
+// The application's SQLite may accept a schema that this one does not. With writable_schema, SQLite skips what it
+// cannot parse.
+func connect(path string) *sql.DB { return connectWith(path, "_pragma=writable_schema(ON)") }
+
+// maxStatementBytes is enough for a copy's own statements, and for those by which SQLite reads the schema.
+const maxStatementBytes = 80
+
+// prepareToWrite turns fsync off for a connection that commits or checkpoints, because no copy is used after a crash.
+//
+// That pragma loads the schema. A copy deals only in pages, and parsing 50 tables would take longer than the rest of its
+// start. So it first sets a limit, at which SQLite skips their definitions.
+func prepareToWrite(db *sql.DB) error {
+	conn, err := db.Conn(context.Background())
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	if _, err := sqlite.Limit(conn, sqlite3.SQLITE_LIMIT_SQL_LENGTH, maxStatementBytes); err != nil {
+		return err
+	}
+	_, err = conn.ExecContext(context.Background(), "PRAGMA synchronous = OFF")
+	return err
 }
 
 func connectWith(path, options string) *sql.DB {
