@@ -15,6 +15,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"sync"
 
 	_ "modernc.org/sqlite" // registers the driver
@@ -100,6 +101,11 @@ func (a *app) execute(r *http.Request, path string) (rows int64, _ error) {
 	if err != nil {
 		return 0, err
 	}
+	if tables, _ := strconv.Atoi(r.URL.Query().Get("tables")); tables > 1 {
+		if _, err := db.Exec(furtherTables(tables - 1)); err != nil {
+			return 0, err
+		}
+	}
 	if changed, _ := strconv.Atoi(r.URL.Query().Get("rewrite")); changed > 0 {
 		if _, err := db.Exec(rewrite, changed, rowBytes); err != nil {
 			return 0, err
@@ -110,6 +116,17 @@ func (a *app) execute(r *http.Request, path string) (rows int64, _ error) {
 		return 0, err
 	}
 	return result.LastInsertId()
+}
+
+// furtherTables returns a transaction that creates tables as an ORM would, each with an index.
+func furtherTables(count int) string {
+	var statements strings.Builder
+	for i := range count {
+		fmt.Fprintf(&statements, `CREATE TABLE IF NOT EXISTS model%d (id INTEGER PRIMARY KEY, name TEXT NOT NULL,
+			created_at TEXT NOT NULL, note_id INTEGER REFERENCES notes (id));
+			CREATE INDEX IF NOT EXISTS model%[1]d_note_id ON model%[1]d (note_id);`, i)
+	}
+	return "BEGIN; " + statements.String() + "COMMIT"
 }
 
 // database returns the database at path. Concurrent requests all call the function that was stored first, so the

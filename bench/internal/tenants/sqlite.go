@@ -1,6 +1,7 @@
 package tenants
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -72,6 +73,14 @@ Three replicas with S3 are replaced in turn. A new one starts, and an old one ge
 writes a row about once a second, through a random replica that is not leaving. The longest write, including any
 retries, is the longest stall of any tenant. The proxies have --ttl 10s.`},
 
+	"many": {Title: "Many tenants", Text: `
+Three replicas with S3 have 1,000 tenants of 50 tables, or as many as --tenants says. First, 32 callers send requests
+for one replica's tenants to that replica (**local**), and to another (**forwarded**).
+
+In the **deployment**, the replicas are replaced as above, while 8 callers each write to a random tenant every 100 ms. It
+ends when every tenant has been read. In the **crash**, one replica's application is killed, and 32 callers read its
+tenants. CPU times are those of all proxies, without their applications. The proxies have --drain-timeout 2m.`},
+
 	"herd": {Title: "Memory for transfers", Text: `
 Imported tenants **start** at the same time on one proxy with S3, as after a crash, and write one row each. On another
 proxy, new tenants then **upload** the same amount at the same time, in one transaction each.
@@ -105,8 +114,9 @@ that has given up its tenants keeps listening, because other proxies may still f
 
 // sqliteScale is the size of a run.
 type sqliteScale struct {
-	rounds, readRounds        int           // repetitions in most phases, and in the reads phase
-	openTenants, crashTenants int           // tenants in the idle phase, and in the crash phase
+	rounds, readRounds        int // repetitions in most phases, and in the reads phase
+	openTenants, crashTenants int // tenants in the idle phase, and in the crash phase
+	manyTenants               int
 	idle                      time.Duration // how long the idle phase watches the store
 	standbyMB                 int           // the larger database of the standby phase
 	wakes, deploy, herd, busy batch
@@ -118,17 +128,19 @@ type batch struct{ count, sizeMB int }
 // SQLiteSuite is "bench sqlite".
 type SQLiteSuite struct {
 	Suite
-	quick bool
-	scale sqliteScale
+	quick   bool
+	tenants int // in the phase "many", or 0 for the default
+	scale   sqliteScale
 }
 
 // Flags implements [suite.Suite].
 func (s *SQLiteSuite) Flags(flags *flag.FlagSet) {
 	s.only = []string{
-		"writes", "writers", "reads", "trips", "wakes", "move", "deploy", "herd", "crash", "standby", "busy", "idle",
+		"writes", "writers", "reads", "trips", "wakes", "move", "deploy", "many", "herd", "crash", "standby", "busy", "idle",
 	}
 	suite.SubsetFlag(flags, "only", &s.only)
 	flags.BoolVar(&s.quick, "quick", false, "use fewer rounds, and fewer and smaller tenants")
+	flags.IntVar(&s.tenants, "tenants", 0, "the number of tenants in the phase \"many\" (default 1,000)")
 }
 
 // Validate implements [suite.Suite].
@@ -136,15 +148,19 @@ func (s *SQLiteSuite) Validate() error {
 	s.scale = sqliteScale{
 		rounds: 3, readRounds: 9, openTenants: 5000, crashTenants: perReplica, idle: 10 * time.Second,
 		wakes: batch{count: 20, sizeMB: 50}, deploy: batch{count: 30, sizeMB: 20}, herd: batch{count: 12, sizeMB: 70},
-		standbyMB: 1000, busy: batch{count: 10, sizeMB: 100},
+		manyTenants: 1000, standbyMB: 1000, busy: batch{count: 10, sizeMB: 100},
 	}
 	if s.quick {
 		s.scale = sqliteScale{
 			rounds: 1, readRounds: 3, openTenants: 500, crashTenants: 100, idle: 2 * time.Second,
 			wakes: batch{count: 5, sizeMB: 5}, deploy: batch{count: 6, sizeMB: 2}, herd: batch{count: 4, sizeMB: 5},
-			standbyMB: 20, busy: batch{count: 2, sizeMB: 10},
+			manyTenants: 100, standbyMB: 20, busy: batch{count: 2, sizeMB: 10},
 		}
 	}
+	if s.tenants < 0 {
+		return fmt.Errorf("--tenants is %d, but must be positive", s.tenants)
+	}
+	s.scale.manyTenants = cmp.Or(s.tenants, s.scale.manyTenants)
 	return nil
 }
 
@@ -188,6 +204,7 @@ func (s *SQLiteSuite) runPhases(ctx context.Context, stores []store) (failures e
 		"wakes":   {run: (*sqliteTrial).wakesPhase, onlyS3: true},
 		"move":    {run: (*sqliteTrial).movePhase},
 		"deploy":  {run: (*sqliteTrial).deployPhase, onlyS3: true},
+		"many":    {run: (*sqliteTrial).manyPhase, onlyS3: true},
 		"herd":    {run: (*sqliteTrial).herdPhase, onlyS3: true},
 		"crash":   {run: (*sqliteTrial).crashPhase},
 		"standby": {run: (*sqliteTrial).standbyPhase, onlyS3: true},

@@ -124,7 +124,7 @@ func (t *sqliteTrial) deployPhase(ctx context.Context) error {
 	w := newWriters(s, numbers(0, replicas)...)
 	began := time.Now()
 	moved, err := t.store.link.trafficOf(ctx, func() error {
-		return w.during(ctx, tenants, time.Second, func() error { return t.replaceAll(ctx, s, w) })
+		return w.during(ctx, tenants, time.Second, func() error { return t.replaceAll(ctx, s, w, func() {}) })
 	})
 	if err != nil {
 		return err
@@ -138,13 +138,15 @@ func (t *sqliteTrial) deployPhase(ctx context.Context) error {
 	return s.scan(ctx, 0, tenants)
 }
 
-// replaceAll replaces the replicas in turn. Each new one starts before an old one stops, in the slot that is free.
-func (t *sqliteTrial) replaceAll(ctx context.Context, s *service, w *writers) error {
+// replaceAll replaces the replicas in turn. Each new one starts before an old one stops, in the slot that is free. It
+// calls started after each start.
+func (t *sqliteTrial) replaceAll(ctx context.Context, s *service, w *writers, started func()) error {
 	live, free := numbers(0, replicas), replicas
 	for range replicas {
 		if err := t.startReplica(ctx, s, free); err != nil {
 			return err
 		}
+		started()
 		old := live[0]
 		live = append(live[1:], free)
 		w.routeTo(live...)

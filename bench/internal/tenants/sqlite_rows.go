@@ -57,6 +57,7 @@ type query struct {
 	proxy, tenant int
 	insert        int  // a number of rows to add
 	rewrite       int  // a number of rows to change before that
+	tables        int  // a number of tables to have before that
 	scan          bool // reads all rows
 }
 
@@ -64,7 +65,7 @@ func (s *service) query(ctx context.Context, q query) (owner, error) {
 	method, url := http.MethodGet, "http://"+s.addrs[q.proxy]+path(q.tenant)
 	switch {
 	case q.insert > 0:
-		method, url = http.MethodPost, fmt.Sprint(url, "?rows=", q.insert, "&rewrite=", q.rewrite)
+		method, url = http.MethodPost, fmt.Sprint(url, "?rows=", q.insert, "&rewrite=", q.rewrite, "&tables=", q.tables)
 	case q.scan:
 		url += "?scan"
 	}
