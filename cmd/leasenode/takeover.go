@@ -21,7 +21,7 @@ const (
 	takeOverMargin = holder.DefaultTTL / 5
 	// takeOverAttribute marks that lease.
 	takeOverAttribute = "taken-over"
-	// handoverTimeout is how long an owner that has accepted a handover may take, besides --timeout. With the default
+	// handoverTimeout is how long an owner that answers may take, besides --timeout. With the default
 	// --drain-timeout, it needs less than a minute.
 	handoverTimeout = 5 * time.Minute
 )

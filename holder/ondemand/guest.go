@@ -18,9 +18,10 @@ import (
 
 // A replica accepts a claim for which it has made no offer, and responds only if it declines. So a guest follows each
 // message with a claim of no key, which is always declined. If that "echo" is the only response, the message was accepted.
+// A replica that declines is alive, and will accept later, as when the key has started.
 
 const (
-	// AnswerTimeout is how long a [Guest] waits for a replica that is silent or declines.
+	// AnswerTimeout is how long a [Guest] waits for a replica that is silent.
 	AnswerTimeout = 10 * time.Second
 	// repeatInterval is the time between two messages of a guest. It is below offerTimeout.
 	repeatInterval = 500 * time.Millisecond
@@ -32,7 +33,7 @@ const (
 var (
 	// ErrNoReplica means that an owner is not among the replicas of the service.
 	ErrNoReplica = errors.New("it is not a replica of the service")
-	// ErrNoAnswer means that a replica has been silent, or has declined, for [AnswerTimeout].
+	// ErrNoAnswer means that a replica has been silent for [AnswerTimeout], or has declined to take a key.
 	ErrNoAnswer = errors.New("it has not accepted the request")
 )
 
@@ -87,6 +88,7 @@ func (g *Guest) count(peer, kind, key string) int {
 
 // Request asks owner to let the callers of key finish, to stop it, and to release it to the first in its wait queue. End
 // ctx when that has happened: until then, Request repeats itself. A key that has not stopped when it returns keeps serving.
+// It waits for as long as the owner responds, for example through a slow start of the key.
 //
 // The error is the cause of ctx, [ErrNoReplica], [ErrNoAnswer], [lease.ErrUnavailable], or the store's rejection of the membership.
 func (g *Guest) Request(ctx context.Context, key, owner string) error {
@@ -144,13 +146,13 @@ type conversation struct {
 	echoes, declines int    // as of the previous step
 	sentAt           time.Time
 	connectedAt      time.Time
-	acceptedAt       time.Time // or when the conversation began
+	heardAt          time.Time // of the latest echo, or when the conversation began
 	listedAt         time.Time // when the replica was last among the members, or those were not known
 }
 
 func (g *Guest) converse(owner, kind, key string) *conversation {
 	now := time.Now()
-	return &conversation{guest: g, owner: owner, kind: kind, key: key, connectedAt: now, acceptedAt: now, listedAt: now}
+	return &conversation{guest: g, owner: owner, kind: kind, key: key, connectedAt: now, heardAt: now, listedAt: now}
 }
 
 // step sends the message if that is due, and reports whether the replica has accepted it since the previous step.
@@ -177,12 +179,12 @@ func (c *conversation) step() (accepted bool, err error) {
 	if echoes := g.count(c.peer, kindEnd, echoKey); echoes > c.echoes {
 		declines := g.count(c.peer, kindEnd, c.key)
 		accepted = declines == c.declines
-		c.echoes, c.declines = echoes, declines
+		c.echoes, c.declines, c.heardAt = echoes, declines, now
 	}
-	if accepted || outage != nil { // that is not the replica's silence
-		c.acceptedAt = now
+	if outage != nil { // that is not the replica's silence
+		c.heardAt = now
 	}
-	if now.Sub(c.acceptedAt) >= AnswerTimeout {
+	if now.Sub(c.heardAt) >= AnswerTimeout {
 		return false, ErrNoAnswer
 	}
 	if c.peer != "" && now.Sub(c.sentAt) >= repeatInterval {

@@ -2,11 +2,9 @@ package ondemand
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/leasenode/leasenode/holder/internal/group"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
@@ -154,9 +152,7 @@ func (g *Guest) awaitServing(ctx context.Context, key string, moved Moved) error
 	defer probe.end()
 	for wakeup.Sleep(ctx, pollInterval) {
 		serving, err := probe.step()
-		if errors.Is(err, ErrNoAnswer) { // a start can take any time, and the lease shows that the replica is alive
-			probe.acceptedAt = time.Now()
-		} else if err != nil {
+		if err != nil {
 			return fmt.Errorf("the replica at %q: %w", moved.To.Address, err)
 		}
 		current, err := g.get(ctx, key)

@@ -60,6 +60,17 @@ func TestGuestGetsAKeyAfterItsRequests(t *testing.T) {
 	})
 }
 
+// The owner declines for longer than AnswerTimeout. A command would evict it if the guest took that for silence.
+func TestGuestWaitsThroughASlowStart(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		a := f.joinOne(config{Service: "s", Keys: keys(1), Start: sleepingHook(25*time.Second, nil)})
+		g, _ := f.joinGuest()
+		_, err := f.take(f.Context(), g, a)
+		require.NoError(f, err)
+		require.EqualValues(f, 1, a.Metrics().Moves[ondemand.ReasonRequested])
+	})
+}
+
 func TestGuestDoesNotWaitForAnOptionalMove(t *testing.T) {
 	withFleet(t, func(f *fleet) {
 		a := f.joinOne(config{Service: "s", Keys: keys(1), Address: "a"})
