@@ -105,6 +105,7 @@ func (g *Guest) handOver(ctx context.Context, key string, to Peer) (epoch uint64
 			g.group.Send(group.Message{Peer: to.Name, Kind: kindEnd, Key: key})
 		}
 	}()
+	ends := g.count(to.Name, kindEnd, key) // of earlier moves
 	if err := g.offer(ctx, group.Message{Peer: to.Name, Kind: kindOffer, Key: key}); err != nil {
 		return 0, fmt.Errorf("the replica at %q: %w", to.Address, err)
 	}
@@ -112,7 +113,7 @@ func (g *Guest) handOver(ctx context.Context, key string, to Peer) (epoch uint64
 	claim := g.converse("", kindClaim, key)
 	defer func() { claim.end() }()
 	for {
-		hasGivenUp := g.count(to.Name, kindEnd, key) > 0 || !target.findPeer()
+		hasGivenUp := g.count(to.Name, kindEnd, key) > ends || !target.findPeer()
 		current, err := g.get(ctx, key)
 		switch owner := current.Record.Owner; {
 		case err != nil:

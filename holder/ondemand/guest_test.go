@@ -172,6 +172,19 @@ func TestMoveReturnsWhenTheTargetServes(t *testing.T) {
 	})
 }
 
+func TestGuestMovesAKeyRepeatedly(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		c := config{Service: "s", Start: sleepingHook(time.Second, nil)}
+		a, b := f.joinOwner(1, c), f.joinOne(c)
+		g, _ := f.joinGuest()
+		for _, to := range []*replica{b, a, b} {
+			_, err := g.Move(f.Context(), "k/0", to.Address())
+			require.NoError(f, err)
+			require.Equal(f, 1, to.Metrics().Keys)
+		}
+	})
+}
+
 func TestBalancingLeavesMovedKeys(t *testing.T) {
 	withFleet(t, func(f *fleet) {
 		a := f.joinOwner(4, config{Service: "s"})
