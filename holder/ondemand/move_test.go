@@ -131,6 +131,29 @@ func TestDrainEndsTheWaitOfAnOptionalMove(t *testing.T) {
 	})
 }
 
+func TestOptionalMoveEndsWhenItsTargetBecomesUnfit(t *testing.T) {
+	for name, priority := range map[string]int{"balance": 0, "failback": 1} {
+		for _, mode := range []ondemand.Mode{ondemand.ModeCordoned, ondemand.ModeOffloading, ondemand.ModeEvacuating} {
+			t.Run(fmt.Sprint(name, ", mode ", mode), func(t *testing.T) {
+				withFleet(t, func(f *fleet) {
+					a := f.joinOne(config{Keys: keys(2), Address: "a"})
+					routes := []*ondemand.Route[int]{a.use("k/0"), a.use("k/1")}
+					b := f.joinOne(config{Keys: keys(2), Address: "b", Priority: priority})
+					time.Sleep(20 * time.Second)
+					b.SetMode(mode)
+					time.Sleep(2 * optionalMoveTimeout)
+					for _, route := range routes {
+						require.NoError(f, route.Check())
+						route.Done()
+					}
+					b.SetMode(ondemand.ModeNormal)
+					f.within(time.Minute, func() bool { return b.Metrics().Keys > 0 })
+				})
+			})
+		}
+	}
+}
+
 // The best standby is the slowest to reach the cluster, so it would lose a race for the free key.
 func TestFailedKeyGoesToTheHighestPriority(t *testing.T) {
 	for name, configure := range map[string]func(c *config, fail ondemand.Hook[int]){
