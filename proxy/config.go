@@ -198,7 +198,7 @@ func newSystem() *system {
 	return &system{
 		listen:             net.Listen,
 		checkBind:          checkBind,
-		dial:               new(net.Dialer).DialContext,
+		dial:               dialTCP,
 		descriptors:        connlimit.Descriptors(),
 		memory:             memoryLimit(),
 		processors:         runtime.GOMAXPROCS(0),

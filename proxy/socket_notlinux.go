@@ -5,6 +5,7 @@ package proxy
 import (
 	"net"
 	"net/netip"
+	"syscall"
 )
 
 // listenerID identifies no socket: on this platform, only a refused connection reveals a restart.
@@ -14,3 +15,5 @@ func listenerID(netip.AddrPort) uint64 { return unknownListener }
 func bindsAllAddresses(netip.AddrPort) (bool, error) { return false, nil }
 
 func limitUnsentBytes(*net.TCPConn) {}
+
+func allowPortReuse(_, _ string, _ syscall.RawConn) error { return nil }

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"sync"
 	"syscall"
 	"time"
 )
@@ -30,9 +31,10 @@ func isUnframed(r *http.Response) bool {
 // An open port proves nothing, because a dying process may close that last. So this waits for the server to close a
 // connection that has no request. Unlike a health check, that runs no handler.
 func (u *upstream) checkSurvival(ctx context.Context, address string) error {
-	conn, err := u.dialBriefly(ctx, address)
-	if err == nil && isReset(conn) {
+	reset, err := u.sendEmpty(ctx, address)
+	if reset {
 		// The port has closed, or the server treats empty connections that way.
+		var conn net.Conn
 		conn, err = u.dialBriefly(ctx, address)
 		if err == nil {
 			_ = conn.Close()
@@ -61,17 +63,79 @@ func isInconclusive(err error) bool {
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.EADDRNOTAVAIL)
 }
 
-// isReset ends conn without a request, and reports whether the other side aborts it. It closes conn.
-func isReset(conn net.Conn) bool {
-	defer conn.Close()
-	raw := conn
+// sendEmpty ends a new connection without a request, and reports whether the server aborts it. The error is the dial's.
+func (u *upstream) sendEmpty(ctx context.Context, address string) (reset bool, err error) {
+	conn, err := u.dialBriefly(context.WithValue(ctx, sourcePortKey{}, u.checkPorts.take()), address)
+	if err != nil {
+		return false, err
+	}
 	if wrapped, ok := conn.(*upstreamConn); ok {
-		raw = wrapped.Conn
+		conn = wrapped.Conn
 	}
-	if half, ok := raw.(interface{ CloseWrite() error }); ok && half.CloseWrite() != nil {
-		return true
+	end := awaitClose(conn)
+	if tcp, ok := conn.(*net.TCPConn); ok {
+		_ = tcp.SetLinger(resetOnClose) // frees the port, unless the server has closed too
+		defer u.checkPorts.put(tcp.LocalAddr().(*net.TCPAddr).Port)
 	}
-	_ = raw.SetReadDeadline(time.Now().Add(survivalTimeout))
-	_, err := raw.Read(make([]byte, 1))
-	return err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, os.ErrDeadlineExceeded)
+	_ = conn.Close()
+	return end != nil && !errors.Is(end, io.EOF) && !errors.Is(end, os.ErrDeadlineExceeded), nil
+}
+
+// awaitClose shuts down the sending side of conn, and returns the error of the next read.
+func awaitClose(conn net.Conn) error {
+	if half, ok := conn.(interface{ CloseWrite() error }); ok {
+		if err := half.CloseWrite(); err != nil {
+			return err
+		}
+	}
+	_ = conn.SetReadDeadline(time.Now().Add(survivalTimeout))
+	_, err := conn.Read(make([]byte, 1))
+	return err
+}
+
+// sparePorts has the local ports of finished checks, so no more than were ever in progress at once. The zero value is
+// ready, and safe for concurrent use.
+//
+// A check closes its connection first, which leaves the port in TIME_WAIT for a minute. Outside loopback, 470 checks a
+// second would use up all ports. Linux lets a socket take over from one in that state, but only if it asks for the port.
+type sparePorts struct {
+	mu    sync.Mutex
+	ports []int
+}
+
+// take returns a port, or 0 if there is none.
+func (s *sparePorts) take() (port int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.ports) > 0 {
+		port, s.ports = s.ports[0], s.ports[1:]
+	}
+	return port
+}
+
+func (s *sparePorts) put(port int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.ports = append(s.ports, port)
+}
+
+// sourcePortKey is the context key of the local port that [dialTCP] prefers, which is 0 for any.
+type sourcePortKey struct{}
+
+// dialTCP is [net.Dialer.DialContext]. If ctx has a [sourcePortKey], a later dial can ask for the connection's port.
+func dialTCP(ctx context.Context, network, address string) (net.Conn, error) {
+	var dialer net.Dialer
+	port, reusable := ctx.Value(sourcePortKey{}).(int)
+	if reusable {
+		dialer.Control = allowPortReuse
+	}
+	if port != 0 {
+		bound := dialer
+		bound.LocalAddr = &net.TCPAddr{Port: port}
+		if conn, err := bound.DialContext(ctx, network, address); err == nil {
+			return conn, nil
+		}
+		// The port may be at fault, which must not be held against the server.
+	}
+	return dialer.DialContext(ctx, network, address)
 }
