@@ -131,7 +131,11 @@ func (a *admission) accountOf(key string) (_ *account, known bool) {
 
 func (a *admission) enterAs(req *request, place core.Place, flow *pace.Flow, cost pace.Cost) error {
 	place.Connection = &req.conn.places
-	place.Bytes = requestBytes + int64(req.headerBytes)
+	req.windowBytes = initialWindowBytes(req)
+	place.Bytes = requestBytes + int64(req.headerBytes) + req.windowBytes
+	if isGRPC(req.in.Header) {
+		place.Bytes += responseWindow
+	}
 	if !req.isStreamed() {
 		place.Bytes += req.in.ContentLength
 	} else if req.lacksLength() {
@@ -156,14 +160,26 @@ func (a *admission) enterAs(req *request, place core.Place, flow *pace.Flow, cos
 // cluster grants leases in bursts.
 func (a *admission) awaitStart() { a.starts.Wait(&a.starting, startCost) }
 
-// leave frees the place of req, if it has one.
-func (a *admission) leave(req *request) {
-	if req.place == (core.Place{}) {
-		return
-	}
+// resizeWindow sets how much of the place of req is for its unread HTTP/2 body. It fails if that would exceed a limit, or
+// if req has left.
+func (a *admission) resizeWindow(req *request, bytes int64) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.places.Release(req.place)
+	if req.place == (core.Place{}) || !a.places.Resize(&req.place, bytes-req.windowBytes) {
+		return false
+	}
+	req.windowBytes = bytes
+	return true
+}
+
+// leave frees the place of req, if it has one.
+func (a *admission) leave(req *request) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if req.place != (core.Place{}) {
+		a.places.Release(req.place)
+		req.place = core.Place{}
+	}
 }
 
 // parseCost is the CPU time to find the key of req. It is 1 for an ordinary header.

@@ -225,6 +225,9 @@ func (s *service) launch(threads int, store *leasetest.Faulty) *replica {
 
 var errKilled = errors.New("killed")
 
+// appConnKey is the context key of the connection on which the application has got a request.
+type appConnKey struct{}
+
 // listen starts the application's server.
 func (r *replica) listen() (net.Listener, *http.Server) {
 	listener, _ := r.s.Listen("tcp", r.name+":82")
@@ -232,6 +235,9 @@ func (r *replica) listen() (net.Listener, *http.Server) {
 		listener = netutil.LimitListener(listener, r.s.workers)
 	}
 	server := &http.Server{Handler: r.app, Protocols: new(http.Protocols)}
+	server.ConnContext = func(ctx context.Context, conn net.Conn) context.Context {
+		return context.WithValue(ctx, appConnKey{}, conn)
+	}
 	server.Protocols.SetHTTP1(true)
 	server.Protocols.SetUnencryptedHTTP2(true)
 	r.s.tasks.Go(func() { _ = server.Serve(listener) })

@@ -33,7 +33,22 @@ func NewPlaces(count int, bytes int64) Places {
 
 // Take takes a place, unless that would exceed a limit.
 func (p *Places) Take(place Place) bool {
-	bytes := max(place.Bytes, p.minBytes)
+	return p.addIfFree(place, max(place.Bytes, p.minBytes))
+}
+
+// Resize adds bytes, which may be negative, to a place that was taken. It fails if growing would exceed a limit.
+func (p *Places) Resize(place *Place, bytes int64) bool {
+	more := max(place.Bytes+bytes, p.minBytes) - max(place.Bytes, p.minBytes)
+	if more <= 0 {
+		p.add(*place, more)
+	} else if !p.addIfFree(*place, more) {
+		return false
+	}
+	place.Bytes += bytes
+	return true
+}
+
+func (p *Places) addIfFree(place Place, bytes int64) bool {
 	if bytes > p.free || place.Key.bytes >= keyFactor*p.free || place.Connection.bytes >= connectionFactor*p.free {
 		return false
 	}
