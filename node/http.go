@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/leasenode/leasenode/api"
+	"github.com/leasenode/leasenode/internal/base/profiles"
 	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/internal/server/web"
 	"github.com/leasenode/leasenode/node/internal/webui"
@@ -104,7 +105,7 @@ func (n *Node) metricsHandler(guard api.HTTPGuard) http.Handler {
 		}
 		writeText(w, http.StatusOK, "ok\n")
 	})
-	mux.Handle("GET /debug/pprof/", restrict(access.Admin, profiles()))
+	mux.Handle("GET /debug/pprof/", restrict(access.Admin, profiles.Handler()))
 	return mux
 }
 

@@ -2,7 +2,10 @@ package proxy
 
 import (
 	"fmt"
+	"net"
 	"net/http"
+	"net/url"
+	"strings"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
@@ -10,6 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/leasenode/leasenode/holder/holdermetrics"
+	"github.com/leasenode/leasenode/internal/base/profiles"
 	"github.com/leasenode/leasenode/proxy/internal/health"
 )
 
@@ -25,7 +29,30 @@ func (p *proxy) metricsHandler() http.Handler {
 	})
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
 	mux.HandleFunc("GET /readyz", p.serveReadiness)
+	mux.Handle("GET "+profilesPath, restrictToHost(profiles.Handler()))
 	return mux
+}
+
+const profilesPath = "/debug/pprof/"
+
+// restrictToHost serves only callers on this host. It takes the place of a node's credentials, which the proxy's metrics
+// port lacks, although load balancers must reach it. The Host header excludes a web page that has pointed its own name
+// at loopback.
+func restrictToHost(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if !isLoopback(r.RemoteAddr) || !isLoopback(r.Host) {
+			http.Error(w, "the proxy serves profiles only on loopback; request them from localhost, "+
+				"on its host or through a forwarded port", http.StatusForbidden)
+			return
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+// isLoopback reports whether a host or host:port is on loopback, without resolving it.
+func isLoopback(address string) bool {
+	host := (&url.URL{Host: address}).Hostname()
+	return strings.EqualFold(host, "localhost") || net.ParseIP(host).IsLoopback()
 }
 
 // processMetrics are the metrics that outlive a restart of the application.

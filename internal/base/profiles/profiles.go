@@ -1,4 +1,5 @@
-package node
+// Package profiles serves Go's profiles, for nodes and proxies. It restricts nobody, so its caller must.
+package profiles
 
 import (
 	"net/http"
@@ -14,8 +15,8 @@ const (
 	mutexRate = 10
 )
 
-// profiles serves the pprof endpoints.
-func profiles() http.Handler {
+// Handler serves the endpoints under /debug/pprof/, except the command line, which can have secrets.
+func Handler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/debug/pprof/", pprof.Index)
 	contended := &contention{}

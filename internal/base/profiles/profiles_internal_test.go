@@ -1,4 +1,4 @@
-package node
+package profiles
 
 import (
 	"net/http"
@@ -37,7 +37,7 @@ func TestContentionIsSampledOnlyDuringRequests(t *testing.T) {
 	if n := mutexFraction(); n != 0 {
 		t.Errorf("mutex profile fraction after the requests = %d, want 0", n)
 	}
-	handler := profiles()
+	handler := Handler()
 	result := httptest.NewRecorder()
 	handler.ServeHTTP(result, httptest.NewRequest(http.MethodGet, "/debug/pprof/block?debug=1", nil))
 	if !strings.Contains(result.Body.String(), "TestContentionIsSampledOnlyDuringRequests") {
@@ -47,7 +47,7 @@ func TestContentionIsSampledOnlyDuringRequests(t *testing.T) {
 
 // The test polls the sampling rate until a request for a profile of 1 s returns. It must have been on at some point.
 func TestContentionProfilesEnableSampling(t *testing.T) {
-	handler := profiles()
+	handler := Handler()
 	for _, name := range []string{"block", "mutex"} {
 		served := make(chan int)
 		go func() {
