@@ -58,6 +58,7 @@ func Join(store Store, service, owner string) *Guest {
 		Prefix:  memberPrefixOf(service),
 		Owner:   owner,
 		TTL:     holder.DefaultTTL,
+		Guest:   true,
 		Report:  func() group.Report { return group.Report{Guest: true} },
 		Receive: g.receive,
 		Log:     logqueue.New(slog.New(slog.DiscardHandler)),

@@ -256,6 +256,32 @@ func TestMoveRefusesWhatCannotLast(t *testing.T) {
 	})
 }
 
+// pageCounter counts the pages that are listed.
+type pageCounter struct {
+	lease.Store
+	pages int
+}
+
+func (c *pageCounter) List(ctx context.Context, req lease.ListRequest) (lease.ListPage, error) {
+	c.pages++
+	return c.Store.List(ctx, req)
+}
+
+// Each guest leaves a record behind, and a nightly job runs one for each tenant.
+func TestInspectDoesNotReadTheRecordsOfFormerGuests(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		f.join(2, config{Service: "s"})
+		for range lease.MaxPageSize {
+			ondemand.Join(f.memory, "s", "command").Leave()
+		}
+		store := &pageCounter{Store: f.memory}
+		replicas, err := ondemand.Inspect(f.Context(), store, "s")
+		require.NoError(f, err)
+		require.Len(f, replicas, 2)
+		require.Equal(f, 1, store.pages)
+	})
+}
+
 func TestInspectShowsTheLeaderAndTheFailback(t *testing.T) {
 	withFleet(t, func(f *fleet) {
 		inspect := func() []ondemand.ReplicaInfo {

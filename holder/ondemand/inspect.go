@@ -38,7 +38,6 @@ func Inspect(ctx context.Context, store lease.Store, service string) ([]ReplicaI
 	if err != nil {
 		return nil, fmt.Errorf("list the replicas of %q: %w", service, err)
 	}
-	members = slices.DeleteFunc(members, func(m group.Member) bool { return m.Guest })
 	leaders, err := readLeaders(ctx, store, members)
 	if err != nil {
 		return nil, err

@@ -36,6 +36,8 @@ const (
 
 	// nameBytes is the length of a member's name. Its key is the group's prefix followed by that name.
 	nameBytes = 10
+	// guestMark begins the name of a guest, and sorts after every other name.
+	guestMark = "~"
 	// maxOutbox limits the messages that wait to be published. Further ones are lost.
 	maxOutbox = 10_000
 	// RepublishGrace is how long a member that has released its lease has to acquire it again.
@@ -108,6 +110,8 @@ type Config struct {
 	}
 	Prefix, Owner string
 	TTL           time.Duration
+	// Guest hides the member from [List].
+	Guest bool
 	// Report returns this member's current report. Receive handles a message for this member, after the
 	// sender's report is updated. Both may call the group's methods.
 	Report  func() Report
@@ -141,9 +145,13 @@ type session struct {
 
 // New returns a group that has not been joined yet.
 func New(cfg Config) *Group {
+	name := rand.Text()
+	if cfg.Guest {
+		name = guestMark + name
+	}
 	return &Group{
 		cfg:     cfg,
-		name:    rand.Text()[:nameBytes],
+		name:    name[:nameBytes],
 		changed: make(chan struct{}, 1),
 		members: map[string]Member{},
 		contact: Contact{ttl: cfg.TTL},
