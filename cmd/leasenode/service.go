@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/internal/base/quote"
+	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/proxy"
 )
 
@@ -182,6 +183,9 @@ func (a *app) moveKey(ctx context.Context, guest *ondemand.Guest, key, to string
 	_, finish := a.showProgress(ctx, "moving")
 	moved, err := guest.Move(ctx, key, to)
 	finish()
+	if lease.CodeOf(err) == lease.CodeInvalid { // no retry would help
+		return err
+	}
 	if err != nil {
 		service, _, _ := strings.Cut(key, "/")
 		status := a.suggestFor("service status", service)

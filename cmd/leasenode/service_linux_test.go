@@ -36,6 +36,10 @@ func TestServiceShowsAndMovesATenant(t *testing.T) {
 	require.Equal(t, exitFailed, refused.code)
 	require.Regexp(t, "was not moved: no replica has the address.*service status tenants", refused.stderr)
 
+	invalid := s.run("service", "move", "tenants/"+strings.Repeat("k", 600), "--to", to.url)
+	require.Equal(t, exitUsage, invalid.code)
+	require.Equal(t, "leasenode: key has 608 bytes: it must be at most 512 bytes\n", invalid.stderr)
+
 	var moved movedJSON
 	result := s.succeed("service", "move", "tenants/k", "--to", strings.TrimPrefix(to.url, "http://"), "-o", "json")
 	require.NoError(t, json.Unmarshal([]byte(result.stdout), &moved))
