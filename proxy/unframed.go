@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -124,18 +125,15 @@ type sourcePortKey struct{}
 
 // dialTCP is [net.Dialer.DialContext]. If ctx has a [sourcePortKey], a later dial can ask for the connection's port.
 func dialTCP(ctx context.Context, network, address string) (net.Conn, error) {
-	var dialer net.Dialer
-	port, reusable := ctx.Value(sourcePortKey{}).(int)
-	if reusable {
-		dialer.Control = allowPortReuse
-	}
-	if port != 0 {
-		bound := dialer
-		bound.LocalAddr = &net.TCPAddr{Port: port}
-		if conn, err := bound.DialContext(ctx, network, address); err == nil {
-			return conn, nil
+	if preferred, ok := ctx.Value(sourcePortKey{}).(int); ok {
+		// It binds even port 0. A port that connect chooses can be shared with other sockets, which prevent its reuse.
+		for _, port := range slices.Compact([]int{preferred, 0}) {
+			bound := net.Dialer{LocalAddr: &net.TCPAddr{Port: port}, Control: allowPortReuse}
+			if conn, err := bound.DialContext(ctx, network, address); err == nil {
+				return conn, nil
+			}
 		}
-		// The port may be at fault, which must not be held against the server.
+		// The binding may be at fault, which must not be held against the server.
 	}
-	return dialer.DialContext(ctx, network, address)
+	return new(net.Dialer).DialContext(ctx, network, address)
 }

@@ -72,7 +72,7 @@ func TestSurvivalChecksUseUpNoPorts(t *testing.T) {
 		require.NoError(t, s.check(t))
 	}
 	require.NotEmpty(t, s.sources)
-	require.Less(t, s.lingering(t), 10) // other sockets of this host can take a port between two checks
+	require.Less(t, s.lingering(t), 10) // a check that times out gives up its port
 
 	require.NoError(t, s.Close())
 	require.ErrorIs(t, s.check(t), unix.ECONNREFUSED)
