@@ -10,7 +10,7 @@
 //
 // The check and the write must be atomic. How to achieve that depends on the resource:
 //
-//   - sqlguard: PostgreSQL, MySQL and SQLite, with one statement in the write's transaction.
+//   - sqlguard: PostgreSQL, MySQL and SQLite, with a check in the write's transaction.
 //   - httpguard: services whose clients send the token.
 //
 // For any other resource, apply the rule directly, as the package example does.

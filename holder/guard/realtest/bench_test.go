@@ -2,8 +2,14 @@ package realtest_test
 
 import (
 	"context"
+	"crypto/rand"
 	"database/sql"
+	"errors"
+	"fmt"
+	"maps"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -29,6 +35,49 @@ func BenchmarkWrite(b *testing.B) {
 			b.ReportMetric(median(guarded), "guarded-µs")
 		})
 	}
+}
+
+// BenchmarkCheckInPostgreSQL compares the forms of the check with the statement of ee312879. Each transaction has only
+// the check, and does not wait for the disk. Several workers share one key.
+func BenchmarkCheckInPostgreSQL(b *testing.B) {
+	d := postgreSQL(b).with("synchronous_commit=off")
+	checkers := currentCheckers()
+	checkers["ee312879"] = checkWith(statementOfEE312879)
+	for _, mode := range []string{"cache_statement", "exec"} { // prepared, or not
+		for _, workers := range []int{1, 8} {
+			for _, name := range slices.Sorted(maps.Keys(checkers)) {
+				b.Run(fmt.Sprintf("%s/workers=%d/%s", mode, workers, name), func(b *testing.B) {
+					benchmarkCheck(b, d.with("default_query_exec_mode="+mode), checkers[name], workers)
+				})
+			}
+		}
+	}
+}
+
+func benchmarkCheck(b *testing.B, d database, check checker, workers int) {
+	token := guard.Token{Key: rand.Text(), Epoch: 12}
+	var running sync.WaitGroup
+	var started atomic.Int64
+	conns := make([]*sql.Conn, workers)
+	for i := range conns {
+		conns[i] = d.session(b)
+	}
+	b.ResetTimer()
+	for _, conn := range conns {
+		running.Go(func() {
+			for started.Add(1) <= int64(b.N) {
+				tx, err := conn.BeginTx(b.Context(), nil)
+				if err == nil {
+					err = errors.Join(check(b.Context(), tx, token), tx.Commit())
+				}
+				if err != nil {
+					b.Error(err)
+					return
+				}
+			}
+		})
+	}
+	running.Wait()
 }
 
 type writer struct {

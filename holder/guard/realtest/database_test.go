@@ -2,6 +2,7 @@ package realtest_test
 
 import (
 	"context"
+	"crypto/rand"
 	"database/sql"
 	"errors"
 	"fmt"
@@ -23,6 +24,7 @@ type database struct {
 	dialect sqlguard.Dialect
 	open    func() (*sql.DB, error)
 	source  string // the connection string; PostgreSQL only
+	user    string // the role; PostgreSQL only
 	dir     string // the directory of the socket; PostgreSQL only
 	// levels are the isolation levels of its transactions.
 	levels []sql.IsolationLevel
@@ -33,7 +35,7 @@ type database struct {
 }
 
 func databases() map[string]func(testing.TB) database {
-	return map[string]func(testing.TB) database{"PostgreSQL": postgreSQL, "MySQL": mySQL, "SQLite": sqLite}
+	return map[string]func(testing.TB) database{"PostgreSQL": patientPostgreSQL, "MySQL": mySQL, "SQLite": sqLite}
 }
 
 func postgreSQL(t testing.TB) database {
@@ -45,6 +47,7 @@ func postgreSQL(t testing.TB) database {
 	d := database{
 		dialect: sqlguard.PostgreSQL,
 		source:  source,
+		user:    "test",
 		dir:     s.dir,
 		open:    func() (*sql.DB, error) { return sql.Open("pgx", source) },
 		levels:  []sql.IsolationLevel{sql.LevelReadCommitted, sql.LevelRepeatableRead, sql.LevelSerializable},
@@ -56,15 +59,49 @@ func postgreSQL(t testing.TB) database {
 	return d
 }
 
+// revokeTerminate keeps all but superusers from ending sessions.
+const revokeTerminate = `DO $$ BEGIN EXECUTE 'REVOKE EXECUTE ON FUNCTION ' || 'pg_terminate_backend'::regproc::regprocedure || ' FROM PUBLIC'; END $$`
+
+// patientPostgreSQL returns a database in which a successor always waits, so that a test can rely on a former owner's
+// commit however slow the machine is.
+func patientPostgreSQL(t testing.TB) database {
+	admin := postgreSQL(t)
+	admin.session(t, revokeTerminate, "GRANT CREATE ON DATABASE postgres TO PUBLIC")
+	return admin.newRole(t, "app")
+}
+
+// with returns the PostgreSQL database d with another connection parameter, such as "user=app".
+func (d database) with(parameter string) database {
+	source := d.source + " " + parameter
+	d.source = source
+	d.open = func() (*sql.DB, error) { return sql.Open("pgx", source) }
+	return d
+}
+
+// newRole returns the PostgreSQL database d as a new role that may only use the tables.
+func (d database) newRole(t testing.TB, name string) database {
+	d.session(t, "CREATE ROLE "+name+" LOGIN", "GRANT SELECT, INSERT, UPDATE ON data, leasenode_guard TO "+name)
+	d.user = name
+	return d.with("user=" + name)
+}
+
+// newDatabase runs the statements in a new database of d's PostgreSQL server, and returns its parameter for with.
+func (d database) newDatabase(t testing.TB, statements ...string) string {
+	name := "db_" + strings.ToLower(rand.Text())
+	d.session(t, "CREATE DATABASE "+name)
+	d.with("dbname="+name).session(t, statements...)
+	return "dbname=" + name
+}
+
 // behindPgBouncer returns the PostgreSQL database d behind a new PgBouncer, which assigns one of its poolSize
 // connections to each transaction.
 func (d database) behindPgBouncer(t testing.TB) database {
 	path := findBinary(t, "pgbouncer", "/usr/sbin")
 	s := newServer(t)
 	config := filepath.Join(s.dir, "pgbouncer.ini")
-	text := fmt.Sprintf("[databases]\npostgres = host=%s user=test\n[pgbouncer]\n"+
+	text := fmt.Sprintf("[databases]\npostgres = host=%s user=%s\n[pgbouncer]\n"+
 		"unix_socket_dir = %s\nlisten_port = 5432\nauth_type = any\npool_mode = transaction\ndefault_pool_size = %d\n",
-		d.dir, s.dir, poolSize)
+		d.dir, d.user, s.dir, poolSize)
 	if err := os.WriteFile(config, []byte(text), 0o644); err != nil {
 		t.Fatal(err)
 	}

@@ -34,9 +34,10 @@ const (
 	poolSize = 20
 )
 
+// The successor may not end sessions here, so only the limits apply.
 func TestFrozenOwnerInPostgreSQL(t *testing.T) {
 	t.Parallel()
-	d := postgreSQL(t)
+	d := patientPostgreSQL(t)
 
 	// Several subtests take idleLimit. With t.Parallel, only one per CPU would run at a time.
 	var subtests sync.WaitGroup
@@ -215,7 +216,7 @@ func testSuccessorCommits(t *testing.T, d database, conn *sql.Conn) {
 }
 
 // session returns a connection on which the statements have run.
-func (d database) session(t *testing.T, statements ...string) *sql.Conn {
+func (d database) session(t testing.TB, statements ...string) *sql.Conn {
 	t.Helper()
 	conn, err := d.connect(t).Conn(t.Context())
 	require.NoError(t, err)

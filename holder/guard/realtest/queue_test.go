@@ -25,18 +25,32 @@ RETURNING (SELECT seen.epoch FROM
   set_config('idle_in_transaction_session_timeout', ceil(1000 * extract(epoch FROM least(idle,
     greatest('1s', greatest(idle, '30s') - (clock_timestamp() - statement_timestamp())))))::text, true))`
 
+// statementOfEE312879 is the statement of the next release, which added the advisory locks.
+const statementOfEE312879 = `INSERT INTO leasenode_guard AS seen (lease_key, epoch)
+SELECT k, e FROM (VALUES (CAST($1 AS text), CAST($2 AS bigint), 'leasenode_guard'::regclass::oid)) AS mine (k, e, t),
+  pg_advisory_xact_lock(hashtext(t || k), hashtext(k || e)) AS turn,
+  pg_advisory_xact_lock(hashtext(t || k), hashtext(k || '/' || turn)) AS queue
+ON CONFLICT (lease_key) DO UPDATE SET epoch = greatest(seen.epoch, excluded.epoch)
+RETURNING (SELECT seen.epoch FROM set_config('idle_in_transaction_session_timeout', CASE WHEN seen.epoch > $2 THEN '1s'
+  ELSE coalesce(nullif(current_setting('idle_in_transaction_session_timeout'), '0'), '30s') END, true))`
+
 func TestQueueInPostgreSQL(t *testing.T) {
 	t.Parallel()
-	d := postgreSQL(t)
-	current := sqlguard.PostgreSQL.Statement()
+	d := patientPostgreSQL(t)
+	t.Run("statement", func(t *testing.T) { testQueue(t, d, sqlguard.PostgreSQL.Statement()) })
+	t.Run("function", func(t *testing.T) { testQueue(t, d, callFunction) })
+	t.Run("unrelated locks", func(t *testing.T) { testUnrelatedLocks(t, d) })
+}
 
+func testQueue(t *testing.T, d database, current string) {
 	// A restore raises the epoch by any amount.
 	for _, epochs := range [][2]int64{{1, 2}, {1<<32 - 1, 1 << 32}, {7, 7 + 1<<50}, {1_800_000_000_000_001, lease.MaxEpoch}} {
-		t.Run(fmt.Sprint("successor goes first ", epochs), func(t *testing.T) { testSuccessorGoesFirst(t, d, epochs[0], epochs[1]) })
+		t.Run(fmt.Sprint("successor goes first ", epochs), func(t *testing.T) { testSuccessorGoesFirst(t, d, current, epochs) })
 	}
-	t.Run("former owner has the statement of 0.1.0", func(t *testing.T) { testMixedStatements(t, d, statementOfVersion010, current) })
-	t.Run("successor has the statement of 0.1.0", func(t *testing.T) { testMixedStatements(t, d, current, statementOfVersion010) })
-	t.Run("unrelated locks", func(t *testing.T) { testUnrelatedLocks(t, d) })
+	for version, released := range map[string]string{"0.1.0": statementOfVersion010, "ee312879": statementOfEE312879} {
+		t.Run("former owner has the statement of "+version, func(t *testing.T) { testMixedStatements(t, d, released, current) })
+		t.Run("successor has the statement of "+version, func(t *testing.T) { testMixedStatements(t, d, current, released) })
+	}
 }
 
 // queue starts transactions that wait for one key.
@@ -69,19 +83,24 @@ func (q *queue) join(statement string, epoch int64, then func(tx *sql.Tx, newest
 		_ = tx.Commit() // a busy machine can take longer than a stale transaction's limit
 	})
 	q.waiting++
-	observer := q.session(q.t)
-	polltest.Eventually(q.t, idleLimit, "the transaction waits", func() bool {
+	q.awaitWaiting(q.t, q.key, q.waiting)
+}
+
+// awaitWaiting returns once want sessions with the application_name name are waiting for a lock.
+func (d database) awaitWaiting(t *testing.T, name string, want int) {
+	observer := d.session(t)
+	polltest.Eventually(t, idleLimit, "the transactions wait", func() bool {
 		const query = "SELECT count(*) FROM pg_stat_activity WHERE application_name = $1 AND wait_event_type = 'Lock'"
 		var n int
-		require.NoError(q.t, observer.QueryRowContext(q.t.Context(), query, q.key).Scan(&n))
-		return n == q.waiting
+		require.NoError(t, observer.QueryRowContext(t.Context(), query, name).Scan(&n))
+		return n == want
 	})
 }
 
 // The successor arrives last, but must wait only for the transaction that has the row. The older ones that are still
 // waiting must not shorten its limit.
-func testSuccessorGoesFirst(t *testing.T, d database, former, successor int64) {
-	statement := d.dialect.Statement()
+func testSuccessorGoesFirst(t *testing.T, d database, statement string, epochs [2]int64) {
+	former, successor := epochs[0], epochs[1]
 	for _, end := range []func(*sql.Tx) error{(*sql.Tx).Commit, (*sql.Tx).Rollback} {
 		q := d.newQueue(t)
 		first := beginWith(t, d.session(t))

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -26,13 +27,14 @@ func TestInvalidTokenDoesNotReachTheDatabase(t *testing.T) {
 	}
 }
 
-// Users of other languages copy the statement from the guide.
-func TestStatementIsInTheGuide(t *testing.T) {
+// Users who cannot create the function copy the table from the guide.
+func TestTableIsInTheGuide(t *testing.T) {
 	guide, err := os.ReadFile("../../../docs/guides/fencing.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if want := "```sql\n" + sqlguard.PostgreSQL.Statement() + ";\n```"; !strings.Contains(string(guide), want) {
+	table := regexp.MustCompile(`CREATE TABLE .*;`).FindString(sqlguard.PostgreSQL.Schema())
+	if want := "```sql\n" + table + "\n```"; !strings.Contains(string(guide), want) {
 		t.Errorf("fencing.md lacks:\n%s", want)
 	}
 }
@@ -57,7 +59,7 @@ func ExampleDialect_Check() {
 }
 
 func ExampleDialect_Schema() {
-	fmt.Println(sqlguard.PostgreSQL.Schema())
+	fmt.Println(sqlguard.SQLite.Schema())
 	// Output:
-	// CREATE TABLE IF NOT EXISTS leasenode_guard (lease_key text COLLATE "C" PRIMARY KEY, epoch bigint NOT NULL)
+	// CREATE TABLE IF NOT EXISTS leasenode_guard (lease_key text PRIMARY KEY, epoch integer NOT NULL) WITHOUT ROWID
 }

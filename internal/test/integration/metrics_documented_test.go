@@ -51,8 +51,8 @@ func TestMetricsMatchDocumentation(t *testing.T) {
 		for _, name := range slices.Sorted(maps.Keys(metricsIn(t, path))) {
 			// A histogram's series have suffixes.
 			base := regexp.MustCompile(`_(bucket|count|sum)$`).ReplaceAllString(name, "")
-			isOther := name == "leasenode_guard"                             // a table of sqlguard
-			isOther = isOther || strings.HasPrefix(name, "leasenode_proxy_") // see TestProxyMetricsMatchDocumentation
+			isOther := name == "leasenode_guard" || name == "leasenode_check" // a table and a function of sqlguard
+			isOther = isOther || strings.HasPrefix(name, "leasenode_proxy_")  // see TestProxyMetricsMatchDocumentation
 			isOther = isOther || (documented[name] && ofHolder.MatchString(name))
 			if !registered[name] && !registered[base] && !isOther {
 				t.Errorf("%s in docs/%s is not a registered metric", name, path)

@@ -1,0 +1,332 @@
+package realtest_test
+
+import (
+	"context"
+	"crypto/rand"
+	"database/sql"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/holder/guard"
+	"github.com/leasenode/leasenode/holder/guard/sqlguard"
+	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// These tests cover which sessions a successor ends in PostgreSQL, and which it spares.
+
+// callFunction is what the guide tells users of other languages to run.
+const callFunction = "SELECT leasenode_check($1, $2)"
+
+// checker is a form of the check. It returns a StaleError for a stale token.
+type checker func(context.Context, *sql.Tx, guard.Token) error
+
+func checkWith(statement string) checker {
+	return func(ctx context.Context, tx *sql.Tx, token guard.Token) error {
+		var newest uint64
+		if err := tx.QueryRowContext(ctx, statement, token.Key, int64(token.Epoch)).Scan(&newest); err != nil {
+			return err
+		}
+		return token.CheckAgainst(newest)
+	}
+}
+
+// currentCheckers returns the forms of the check that end sessions.
+func currentCheckers() map[string]checker {
+	return map[string]checker{"Check": sqlguard.PostgreSQL.Check, "function": checkWith(callFunction)}
+}
+
+// owner is a process that writes at one epoch.
+type owner struct {
+	database
+	check checker
+	token guard.Token
+}
+
+// at returns an owner of the same key at another epoch.
+func (o owner) at(epoch uint64) owner {
+	o.token.Epoch = epoch
+	return o
+}
+
+// commit runs the statements and the check in a transaction.
+func (o owner) commit(t *testing.T, statements ...string) error {
+	tx := beginWith(t, o.session(t), statements...)
+	defer func() { _ = tx.Rollback() }()
+	ctx, cancel := context.WithTimeout(t.Context(), idleLimit)
+	defer cancel()
+	if err := o.check(ctx, tx, o.token); err != nil {
+		return err
+	}
+	return tx.Commit()
+}
+
+// freeze returns transactions of which the first has passed the check, and the others are waiting in it. They are old
+// enough to be ended, and no timeout ends them.
+func (o owner) freeze(t *testing.T, workers int) []*sql.Tx {
+	name := rand.Text()
+	var checks sync.WaitGroup
+	t.Cleanup(checks.Wait)
+	var pool []*sql.Tx
+	for range workers {
+		pool = append(pool, beginWith(t, o.session(t),
+			"SET LOCAL application_name = '"+name+"'", "SET LOCAL idle_in_transaction_session_timeout = '1h'"))
+	}
+	require.NoError(t, o.check(t.Context(), pool[0], o.token))
+	for _, tx := range pool[1:] {
+		checks.Go(func() { _ = o.check(t.Context(), tx, o.token) })
+	}
+	observer := o.session(t)
+	polltest.Eventually(t, idleLimit, "the transactions wait, and are older than 1 s", func() bool {
+		const query = `SELECT count(*) FROM pg_stat_activity WHERE application_name = $1 AND xact_start < now() - interval '1s'
+			AND (wait_event_type = 'Lock' OR state = 'idle in transaction' AND backend_xid IS NOT NULL)`
+		var n int
+		require.NoError(t, observer.QueryRowContext(t.Context(), query, name).Scan(&n))
+		return n == workers
+	})
+	return pool
+}
+
+// requireWaits checks that the check waits for a lock, and does not fail for any other reason.
+func (o owner) requireWaits(t *testing.T, statements ...string) {
+	t.Helper()
+	var failure *pgconn.PgError
+	require.ErrorAs(t, o.commit(t, append(statements, "SET LOCAL lock_timeout = '100ms'")...), &failure)
+	require.Equal(t, "55P03", failure.Code, failure.Message)
+}
+
+// requireEnds checks that the owner commits without waiting for pool, none of whose transactions survives.
+func (o owner) requireEnds(t *testing.T, pool []*sql.Tx, statements ...string) {
+	t.Helper()
+	require.NoError(t, o.commit(t, statements...))
+	for i, tx := range pool {
+		require.Error(t, tx.Commit(), "transaction %d", i)
+	}
+}
+
+// concurrently runs subtests that mostly wait. With t.Parallel, only one per CPU would run at a time.
+func concurrently(t *testing.T, tests map[string]func(*testing.T)) {
+	var subtests sync.WaitGroup
+	for name, test := range tests {
+		subtests.Go(func() { t.Run(name, test) })
+	}
+	subtests.Wait()
+}
+
+func TestSuccessorEndsLostTransactionsInPostgreSQL(t *testing.T) {
+	t.Parallel()
+	admin := postgreSQL(t)
+	d := admin.newRole(t, "app")
+
+	for name, check := range currentCheckers() {
+		// newOwner returns the owner of a new key, which has committed once.
+		newOwner := func(t *testing.T, via database) owner {
+			o := owner{via, check, guard.Token{Key: rand.Text(), Epoch: 5}}
+			require.NoError(t, o.commit(t))
+			return o
+		}
+		takeOver := func(t *testing.T, lost owner, epoch uint64, statements ...string) {
+			successor := owner{lost.database, check, guard.Token{Key: lost.token.Key, Epoch: epoch}}
+			successor.requireEnds(t, lost.freeze(t, 4), statements...)
+			require.Equal(t, &guard.StaleError{Key: lost.token.Key, Epoch: lost.token.Epoch, Newest: epoch}, lost.commit(t))
+		}
+		tests := map[string]func(*testing.T){
+			"next epoch":       func(t *testing.T) { takeOver(t, newOwner(t, d), 6) },
+			"after a restore":  func(t *testing.T) { takeOver(t, newOwner(t, d), lease.MaxEpoch) },
+			"behind PgBouncer": func(t *testing.T) { takeOver(t, newOwner(t, d.behindPgBouncer(t)), 6) },
+			"serializable": func(t *testing.T) {
+				takeOver(t, newOwner(t, d), 6, "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE")
+			},
+			"predecessor has never committed": func(t *testing.T) { takeOver(t, newOwner(t, d).at(8), 9) },
+			"key has no row": func(t *testing.T) {
+				takeOver(t, owner{d, check, guard.Token{Key: rand.Text(), Epoch: 1}}, 2)
+			},
+			"lost owner has the statement of ee312879": func(t *testing.T) {
+				lost := newOwner(t, d)
+				lost.check = checkWith(statementOfEE312879)
+				takeOver(t, lost, 6)
+			},
+			"another worker of the successor is already waiting": func(t *testing.T) {
+				lost := newOwner(t, d)
+				pool := lost.freeze(t, 2)
+				q := d.newQueue(t)
+				q.key = lost.token.Key
+				q.join(statementOfEE312879, 6, func(_ *sql.Tx, newest int64) { assert.EqualValues(t, 6, newest) })
+				lost.at(6).requireEnds(t, pool)
+			},
+		}
+		t.Run(name, func(t *testing.T) { concurrently(t, tests) })
+	}
+}
+
+func TestSuccessorSparesOthersInPostgreSQL(t *testing.T) {
+	t.Parallel()
+	admin := postgreSQL(t)
+	admin.session(t, "CREATE SCHEMA second", "SET search_path = second", admin.dialect.Schema(),
+		"GRANT USAGE ON SCHEMA second TO PUBLIC", "GRANT ALL ON leasenode_guard TO PUBLIC")
+	d, other := admin.newRole(t, "app"), admin.newRole(t, "other")
+	monitor := admin.newRole(t, "monitor")
+	admin.session(t, "GRANT pg_read_all_stats TO monitor")
+	// Both copies of template1 have the same OID for the table.
+	template := admin.with("dbname=template1").connect(t)
+	_, err := template.ExecContext(t.Context(), admin.dialect.Schema())
+	require.NoError(t, errors.Join(err, template.Close()))
+	admin.session(t, "CREATE DATABASE original", "CREATE DATABASE copied")
+
+	for name, check := range currentCheckers() {
+		// The row has epoch 5, and the successor epoch 7.
+		newSuccessor := func(t *testing.T, via database) owner {
+			o := owner{via, check, guard.Token{Key: rand.Text(), Epoch: 7}}
+			require.NoError(t, o.at(5).commit(t))
+			return o
+		}
+		// The successor ends a lost owner's transaction beside the bystander's, which has the same epoch.
+		passes := func(via, bystanderVia database, suffix string) func(*testing.T) {
+			return func(t *testing.T) {
+				successor := newSuccessor(t, via)
+				bystander := owner{bystanderVia, check, guard.Token{Key: successor.token.Key + suffix, Epoch: 5}}.freeze(t, 1)
+				successor.requireEnds(t, successor.at(5).freeze(t, 1))
+				require.NoError(t, bystander[0].Commit())
+			}
+		}
+		waits := func(via database, bystanderCheck checker, epoch uint64) func(*testing.T) {
+			return func(t *testing.T) {
+				successor := newSuccessor(t, d)
+				pool := owner{via, bystanderCheck, guard.Token{Key: successor.token.Key, Epoch: epoch}}.freeze(t, 1)
+				successor.requireWaits(t)
+				require.NoError(t, pool[0].Commit())
+			}
+		}
+		tests := map[string]func(*testing.T){
+			"another key":      passes(d, d, "x"),
+			"another schema":   passes(d, d.with("search_path=second"), ""),
+			"another database": passes(admin.with("dbname=original"), admin.with("dbname=copied"), ""),
+			"same epoch":       waits(d, check, 7),
+			"later epoch":      waits(d, check, 8),
+			"another role":     waits(other, check, 5),
+			"superuser":        waits(admin, check, 5),
+			"former owner has the statement of 0.1.0": waits(d, checkWith(statementOfVersion010), 5),
+			"worker of the row's epoch": func(t *testing.T) {
+				o := newSuccessor(t, d).at(5)
+				pool := o.freeze(t, 1)
+				o.requireWaits(t)
+				o.at(4).requireWaits(t)
+				require.NoError(t, pool[0].Commit())
+			},
+			"role sees a session that it may not end": func(t *testing.T) {
+				successor := newSuccessor(t, monitor)
+				pool := owner{d, check, successor.at(5).token}.freeze(t, 1)
+				successor.requireWaits(t)
+				require.NoError(t, pool[0].Commit())
+			},
+			"young transaction": func(t *testing.T) { testYoungTransaction(t, admin, newSuccessor(t, d)) },
+		}
+		t.Run(name, func(t *testing.T) { concurrently(t, tests) })
+	}
+}
+
+// testYoungTransaction stops the successor's clock at a given age of the former owner's transaction.
+func testYoungTransaction(t *testing.T, admin database, successor owner) {
+	pool := successor.at(5).freeze(t, 1)
+	var began string
+	require.NoError(t, pool[0].QueryRowContext(t.Context(), "SELECT now()::text").Scan(&began))
+	atAge := func(age string) string {
+		schema := "clock_" + strings.ToLower(rand.Text())
+		admin.session(t, "CREATE SCHEMA "+schema, "GRANT USAGE ON SCHEMA "+schema+" TO PUBLIC", fmt.Sprintf(
+			"CREATE FUNCTION %s.clock_timestamp() RETURNS timestamptz LANGUAGE sql AS $$SELECT timestamptz '%s' + '%s'$$", schema, began, age))
+		return "SET LOCAL search_path = " + schema + ", pg_catalog, public"
+	}
+	successor.requireWaits(t, atAge("999ms"))
+	_, err := pool[0].ExecContext(t.Context(), "SELECT 1")
+	require.NoError(t, err)
+	successor.requireEnds(t, pool, atAge("1001ms"))
+}
+
+// Whatever keeps a successor from ending sessions, it must wait in a usable transaction, and fence the former owner.
+func TestSuccessorThatCannotEndSessionsInPostgreSQL(t *testing.T) {
+	t.Parallel()
+	admin := postgreSQL(t)
+	app := admin.newRole(t, "app")
+	tests := map[string]func(*testing.T){}
+	for _, obstacle := range []string{
+		"DROP FUNCTION leasenode_check(text, bigint)",
+		"REVOKE EXECUTE ON FUNCTION leasenode_check(text, bigint) FROM PUBLIC",
+		revokeTerminate,
+		"REVOKE SELECT ON pg_locks FROM PUBLIC",
+		"REVOKE SELECT ON pg_stat_activity FROM PUBLIC",
+	} {
+		tests[obstacle] = func(t *testing.T) {
+			name := admin.newDatabase(t, admin.dialect.Schema(), "GRANT ALL ON leasenode_guard TO app", obstacle)
+			d := app.with(name)
+			former := owner{d, d.dialect.Check, guard.Token{Key: rand.Text(), Epoch: 1}}
+			tx := d.begin(t, d.session(t), former.token.Key)
+			_, err := tx.ExecContext(t.Context(), "SELECT pg_sleep(1.1)")
+			require.NoError(t, err)
+			former.at(2).requireWaits(t)
+
+			passed := make(chan error, 1)
+			successor := beginWith(t, d.session(t), "SET LOCAL application_name = '"+former.token.Key+"'")
+			go func() { passed <- d.dialect.Check(t.Context(), successor, former.at(2).token) }()
+			admin.awaitWaiting(t, former.token.Key, 1)
+			require.NoError(t, errors.Join(tx.Commit(), <-passed))
+			require.Equal(t, idleLimit, idleSetting(t, successor))
+			require.NoError(t, successor.Commit())
+			require.ErrorAs(t, former.commit(t), new(*guard.StaleError))
+		}
+	}
+	concurrently(t, tests)
+}
+
+// Each form of the check must set the same limits, and only for its transaction.
+func TestLimitsOfEachCheckInPostgreSQL(t *testing.T) {
+	t.Parallel()
+	d := postgreSQL(t)
+	checkers := currentCheckers()
+	checkers["Statement"] = checkWith(d.dialect.Statement())
+	for name, check := range checkers {
+		for setting, want := range map[string]string{"0": "30s", "5min": "5min"} {
+			conn := d.session(t, "SET idle_in_transaction_session_timeout = '"+setting+"'")
+			limit := func(from rowQuerier) (value string) {
+				require.NoError(t, from.QueryRowContext(t.Context(), "SHOW idle_in_transaction_session_timeout").Scan(&value))
+				return value
+			}
+			key := rand.Text()
+			tx := beginWith(t, conn)
+			require.NoError(t, check(t.Context(), tx, guard.Token{Key: key, Epoch: 2}))
+			require.Equal(t, want, limit(tx), name)
+			require.NoError(t, tx.Commit())
+			require.Equal(t, setting, limit(conn), name)
+
+			tx = beginWith(t, conn)
+			require.ErrorAs(t, check(t.Context(), tx, guard.Token{Key: key, Epoch: 1}), new(*guard.StaleError))
+			require.Equal(t, "1s", limit(tx), name)
+			require.NoError(t, tx.Rollback())
+		}
+	}
+}
+
+// A check that read the table would make SERIALIZABLE transactions of different keys fail.
+func TestSerializableKeysAreIndependentInPostgreSQL(t *testing.T) {
+	t.Parallel()
+	d := postgreSQL(t)
+	for name, check := range currentCheckers() {
+		for epoch := range uint64(3) {
+			var open []*sql.Tx
+			for i := range 3 {
+				tx := beginWith(t, d.session(t), "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE")
+				require.NoError(t, check(t.Context(), tx, guard.Token{Key: fmt.Sprint(name, i), Epoch: epoch + 1}))
+				open = append(open, tx)
+			}
+			for _, tx := range open {
+				require.NoError(t, tx.Commit(), name)
+			}
+		}
+	}
+}
