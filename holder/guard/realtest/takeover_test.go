@@ -173,7 +173,8 @@ func TestSuccessorSparesOthersInPostgreSQL(t *testing.T) {
 		"GRANT USAGE ON SCHEMA second TO PUBLIC", "GRANT ALL ON leasenode_guard TO PUBLIC")
 	d, other := admin.newRole(t, "app"), admin.newRole(t, "other")
 	monitor := admin.newRole(t, "monitor")
-	admin.session(t, "GRANT pg_read_all_stats TO monitor")
+	// Version 9.6 lacks this role. There, monitor is just another role.
+	admin.session(t, "DO $$ BEGIN GRANT pg_read_all_stats TO monitor; EXCEPTION WHEN undefined_object THEN NULL; END $$")
 	// Both copies of template1 have the same OID for the table.
 	template := admin.with("dbname=template1").connect(t)
 	_, err := template.ExecContext(t.Context(), admin.dialect.Schema())
@@ -328,5 +329,45 @@ func TestSerializableKeysAreIndependentInPostgreSQL(t *testing.T) {
 				require.NoError(t, tx.Commit(), name)
 			}
 		}
+	}
+}
+
+// A check that waits reads its own row. A scan of the table would also read the rows of other keys, and so could
+// make their SERIALIZABLE transactions fail.
+func TestWaitingCheckSparesSerializableKeysInPostgreSQL(t *testing.T) {
+	t.Parallel()
+	d := postgreSQL(t)
+	const serializable = "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE"
+	checkers := currentCheckers()
+	checkers["ee312879"] = checkWith(statementOfEE312879)
+	for name, check := range checkers {
+		t.Run(name, func(t *testing.T) {
+			busy, other := owner{d, check, guard.Token{Key: rand.Text(), Epoch: 1}}, owner{d, check, guard.Token{Key: rand.Text(), Epoch: 1}}
+			require.NoError(t, errors.Join(busy.commit(t), other.commit(t)))
+			d.session(t, "ANALYZE leasenode_guard") // the planner now knows that the table is small
+
+			// The bystander reads what another transaction then overwrites. That alone is no reason to fail.
+			bystander := beginWith(t, d.session(t), serializable)
+			require.NoError(t, check(t.Context(), bystander, other.token))
+			_, err := d.read(t.Context(), bystander, other.token.Key)
+			require.NoError(t, err)
+			require.NoError(t, beginWith(t, d.session(t), serializable, "INSERT INTO data VALUES ('"+other.token.Key+"', '')").Commit())
+
+			first := beginWith(t, d.session(t))
+			require.NoError(t, check(t.Context(), first, busy.token))
+			second := beginWith(t, d.session(t), serializable, "SET LOCAL application_name = '"+busy.token.Key+"'")
+			var waiting sync.WaitGroup
+			t.Cleanup(waiting.Wait)
+			waiting.Go(func() { assert.NoError(t, check(t.Context(), second, busy.token)) })
+			d.awaitWaiting(t, busy.token.Key, 1)
+			assert.NoError(t, bystander.Commit())
+			require.NoError(t, first.Rollback())
+			waiting.Wait()
+
+			var scans string
+			require.NoError(t, second.QueryRowContext(t.Context(), "SHOW enable_seqscan").Scan(&scans))
+			require.Equal(t, "on", scans)
+			require.NoError(t, second.Commit())
+		})
 	}
 }

@@ -10,6 +10,7 @@ DECLARE
   turn CONSTANT integer := hashtext(token_key || token_epoch);
   queue CONSTANT integer := hashtext(token_key || '/');
   newest bigint;
+  seqscan text;
   began_before timestamptz;
   former integer;
 BEGIN
@@ -17,8 +18,12 @@ BEGIN
   -- epoch to the others. "queue", unlike the row, is granted in order of arrival. So a successor waits for at most
   -- one transaction of the former owner.
   IF NOT (CASE WHEN pg_try_advisory_xact_lock(space, turn) THEN pg_try_advisory_xact_lock(space, queue) ELSE false END) THEN
-    -- Under SERIALIZABLE, this read can conflict with the checks of other keys, so only a check that must wait does it.
+    -- Under SERIALIZABLE, a read can make the transactions of other keys fail. So only a check that must wait reads,
+    -- and it uses the index even in a small table.
+    seqscan := current_setting('enable_seqscan');
+    PERFORM set_config('enable_seqscan', 'off', true);
     SELECT epoch INTO newest FROM leasenode_guard WHERE lease_key = token_key COLLATE "C";
+    PERFORM set_config('enable_seqscan', seqscan, true);
 
     -- A wait does not prove that an owner is lost, but a higher epoch proves that it has been replaced.
     IF token_epoch > coalesce(newest, 0) THEN
