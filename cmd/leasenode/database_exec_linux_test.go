@@ -150,8 +150,9 @@ func TestExecAndImportLetRequestsFinish(t *testing.T) {
 			defer response.Body.Close()
 
 			awaitKeys := func(n string) {
-				polltest.Eventually(t, waitTimeout, "the owner reports "+n+" keys", func() bool {
-					return strings.Contains(s.succeed("service", "status", "tenants", "-o", "json").stdout, `"keys":`+n)
+				polltest.Eventually(t, waitTimeout, "the owner expects to have "+n+" keys", func() bool {
+					members := s.succeed("list", "--prefix", "replicas/", "--held", "-o", "json").stdout
+					return strings.Contains(members, `\"keys\":`+n+`,\"accepting\":true`)
 				})
 			}
 			awaitKeys("1")

@@ -41,7 +41,7 @@ func (a *app) serviceStatusCommand() *cobra.Command {
 		Long: `Show each replica's address, health, priority and number of keys. With --key main, also show
 which replica leads, and when a failback is due.
 
-A replica that has lost its host stays listed for up to its --ttl. KEYS can be off by 2%.
+A replica that has lost its host stays listed for up to its --ttl.
 The command fails if the service has no replica.`,
 		Example: `  leasenode service status web
   leasenode service status web -o json | jq -r '.replicas[] | select(.leads) | .address'`,
@@ -70,28 +70,48 @@ type replicaJSON struct {
 }
 
 func (a *app) serviceStatus(ctx context.Context, c clusterClient, service string) error {
-	ctx, cancel := a.withTimeout(ctx)
+	inspecting, cancel := a.withTimeout(ctx)
 	defer cancel()
-	replicas, err := ondemand.Inspect(ctx, c, service)
+	replicas, err := ondemand.Inspect(inspecting, c, service)
 	if err != nil {
 		return &readError{err}
 	}
 	if len(replicas) == 0 {
 		return fmt.Errorf("%q has no replica; check the name, which is the proxy's --service", service)
 	}
+	keys, err := a.countHeldKeys(ctx, c, service+"/")
+	if err != nil {
+		return &readError{err}
+	}
 
 	result := serviceJSON{Service: service}
 	rows := [][]string{{"ADDRESS", "ROLE", "HEALTH", "PRIORITY", "KEYS", "FAILBACK", "OWNER"}}
 	for _, r := range replicas {
-		result.Replicas = append(result.Replicas, replicaAsJSON(r))
-		rows = append(rows, replicaRow(r))
+		result.Replicas = append(result.Replicas, replicaAsJSON(r, keys[r.Owner]))
+		rows = append(rows, replicaRow(r, keys[r.Owner]))
 	}
 	return a.show(result, func(w io.Writer) { writeColumns(w, rows) })
 }
 
-func replicaAsJSON(r ondemand.ReplicaInfo) replicaJSON {
+// countHeldKeys returns the number of leases by owner. A replica's own count includes the keys that it is about to get.
+func (a *app) countHeldKeys(ctx context.Context, c clusterClient, prefix string) (map[string]int, error) {
+	counts := map[string]int{}
+	request := lease.ListRequest{Prefix: prefix, Selection: lease.HeldOnly, PageSize: lease.MaxPageSize}
+	for {
+		page, err := readPage(ctx, a, c.List, request)
+		for _, result := range page.Results {
+			counts[result.Record.Owner]++
+		}
+		if err != nil || page.NextPageToken == "" {
+			return counts, err
+		}
+		request.PageToken = page.NextPageToken
+	}
+}
+
+func replicaAsJSON(r ondemand.ReplicaInfo, keys int) replicaJSON {
 	result := replicaJSON{
-		Address: r.Address, Owner: r.Owner, Health: replicaHealth(r), Accepting: r.Accepting, Keys: r.Keys,
+		Address: r.Address, Owner: r.Owner, Health: replicaHealth(r), Accepting: r.Accepting, Keys: keys,
 		Priority: r.Priority, PrioritySuspended: r.Suspended, Leads: r.Leads != "",
 	}
 	if r.FailbackDue {
@@ -100,7 +120,7 @@ func replicaAsJSON(r ondemand.ReplicaInfo) replicaJSON {
 	return result
 }
 
-func replicaRow(r ondemand.ReplicaInfo) []string {
+func replicaRow(r ondemand.ReplicaInfo, keys int) []string {
 	address, role, priority, failback := "-", "replica", strconv.Itoa(r.Priority), "-"
 	if r.Address != "" {
 		address = quote.Cell(r.Address)
@@ -117,7 +137,7 @@ func replicaRow(r ondemand.ReplicaInfo) []string {
 	if r.FailbackIn > 0 {
 		failback = "in " + (r.FailbackIn + time.Second - 1).Truncate(time.Second).String()
 	}
-	return []string{address, role, replicaHealth(r), priority, strconv.Itoa(r.Keys), failback, quote.Cell(r.Owner)}
+	return []string{address, role, replicaHealth(r), priority, strconv.Itoa(keys), failback, quote.Cell(r.Owner)}
 }
 
 // replicaHealth returns what /readyz of a proxy says, unless its placement has worse news.

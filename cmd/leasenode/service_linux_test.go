@@ -52,7 +52,7 @@ func TestServiceShowsAndMovesATenant(t *testing.T) {
 func TestReplicaRow(t *testing.T) {
 	peer := ondemand.Peer{Owner: "o", Address: "a", Status: `{"health":"healthy"}`}
 	for want, r := range map[string]ondemand.ReplicaInfo{
-		"a|leader|healthy|0|1|-|o":                   {Peer: peer, Accepting: true, Keys: 1, Leads: "web/main"},
+		"a|leader|healthy|0|0|-|o":                   {Peer: peer, Accepting: true, Leads: "web/main"},
 		"a|replica|healthy|5|0|in 2s|o":              {Peer: peer, Accepting: true, Priority: 5, FailbackDue: true, FailbackIn: 1100e6},
 		"a|replica|healthy|5|0|due|o":                {Peer: peer, Accepting: true, Priority: 5, FailbackDue: true},
 		"a|replica|stopping|5 (suspended)|0|-|o":     {Peer: peer, Draining: true, Priority: 5, Suspended: true},
@@ -60,6 +60,6 @@ func TestReplicaRow(t *testing.T) {
 		"-|replica|taking no keys|0|0|-|o":           {Peer: ondemand.Peer{Owner: "o", Status: "its own"}},
 		"-|replica|unhealthy: store is down|0|0|-|o": {Peer: ondemand.Peer{Owner: "o", Status: `{"health":"unhealthy: store\tis\ndown"}`}},
 	} {
-		require.Equal(t, want, strings.Join(replicaRow(r), "|"))
+		require.Equal(t, want, strings.Join(replicaRow(r, 0), "|"))
 	}
 }

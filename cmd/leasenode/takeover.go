@@ -82,6 +82,7 @@ type taker struct {
 	owner      lease.Record
 	deadline   *time.Timer
 	stopAsking func() // returns when the goroutine that deals with owner has
+	failure    error  // of that goroutine
 }
 
 func (t *taker) await(ctx context.Context) (*holder.Lease, error) {
@@ -100,6 +101,8 @@ func (t *taker) await(ctx context.Context) (*holder.Lease, error) {
 	_, timedOut := errors.AsType[*timeoutError](err)
 	evict := t.suggestFor("evict", t.key, "--epoch", strconv.FormatUint(t.owner.Epoch, 10))
 	switch {
+	case err != nil && t.failure != nil: // which has ended the wait
+		return nil, t.failure
 	case err != nil && t.owner.Attributes[takeOverAttribute] != "":
 		return nil, fmt.Errorf("%w; another command has the key, as %q: wait with a longer --timeout, or end it with %s",
 			err, t.owner.Owner, evict)
@@ -132,6 +135,7 @@ func (t *taker) turnTo(ctx context.Context, held lease.HeldError, fail context.C
 	}
 	asking.Go(func() {
 		if err := t.dislodge(ctx, held); err != nil && ctx.Err() == nil {
+			t.failure = err
 			fail(err)
 		}
 	})
@@ -147,8 +151,10 @@ func (t *taker) dislodge(ctx context.Context, held lease.HeldError) error {
 		}
 		t.deadline.Reset(handoverTimeout + t.timeout)
 		err := t.guest.Request(ctx, t.key, owner)
-		if ctx.Err() != nil || errors.Is(err, lease.ErrUnavailable) {
-			return err
+		// A quota may have no room for the request, and must not keep an operator from the tenant.
+		cannotAsk := lease.CodeOf(err) == lease.CodeExhausted
+		if !errors.Is(err, ondemand.ErrNoAnswer) && !errors.Is(err, ondemand.ErrNoReplica) && !cannotAsk {
+			return fmt.Errorf("ask %q for a handover: %w", owner, err)
 		}
 		t.notice("leasenode: evicting %s, which does not hand %s over: %v", quote.Cell(owner), quote.Cell(t.key), err)
 		t.deadline.Reset(held.Remaining + t.timeout)

@@ -43,6 +43,7 @@ type Guest struct {
 	store   Store
 	service string
 	group   *group.Group
+	join    func() // is idempotent
 	leave   context.CancelFunc
 	running sync.WaitGroup
 
@@ -50,7 +51,8 @@ type Guest struct {
 	received map[group.Message]int // how often, by peer, kind and key
 }
 
-// Join returns a guest, which joins a service in the background under an owner's name. The caller must call Leave.
+// Join returns a guest of a service, which becomes a member under an owner's name when it first has something to say. The
+// caller must call Leave.
 func Join(store Store, service, owner string) *Guest {
 	g := &Guest{store: store, service: service, received: map[group.Message]int{}}
 	g.group = group.New(group.Config{
@@ -65,7 +67,7 @@ func Join(store Store, service, owner string) *Guest {
 	})
 	ctx, cancel := context.WithCancel(context.Background())
 	g.leave = cancel
-	g.running.Go(func() { g.group.Run(ctx) })
+	g.join = sync.OnceFunc(func() { g.running.Go(func() { g.group.Run(ctx) }) })
 	return g
 }
 
@@ -152,6 +154,7 @@ type conversation struct {
 }
 
 func (g *Guest) converse(owner, kind, key string) *conversation {
+	g.join()
 	now := time.Now()
 	return &conversation{guest: g, owner: owner, kind: kind, key: key, connectedAt: now, heardAt: now, listedAt: now}
 }

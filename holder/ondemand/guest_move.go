@@ -2,6 +2,7 @@ package ondemand
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -12,13 +13,10 @@ import (
 )
 
 // RefusedMoveError means that [Guest.Move] has changed nothing.
-type RefusedMoveError struct{ Reason string }
+type RefusedMoveError struct{ Reason error }
 
-func (e *RefusedMoveError) Error() string { return e.Reason }
-
-func refuseMove(format string, args ...any) error {
-	return &RefusedMoveError{fmt.Sprintf(format, args...)}
-}
+func (e *RefusedMoveError) Error() string { return e.Reason.Error() }
+func (e *RefusedMoveError) Unwrap() error { return e.Reason }
 
 // Moved is the result of [Guest.Move]. From equals To if the key was there already.
 type Moved struct {
@@ -34,7 +32,7 @@ type Moved struct {
 func (g *Guest) Move(ctx context.Context, key, address string) (Moved, error) {
 	moved, err := g.planMove(ctx, key, address)
 	if err != nil {
-		return Moved{}, err
+		return Moved{}, &RefusedMoveError{err}
 	}
 	if moved.From != moved.To {
 		moved.Epoch, err = g.handOver(ctx, key, moved.To)
@@ -67,17 +65,18 @@ func decideMove(current lease.Result, replicas []ReplicaInfo, address string) (M
 		return r.Priority > to.Priority && r.Accepting && !r.Suspended
 	})
 	switch {
+	case len(replicas) == 0:
+		return Moved{}, errors.New("the service has no replica; check its name")
 	case !found:
-		return Moved{}, refuseMove("no replica has the address %q", address)
+		return Moved{}, fmt.Errorf("no replica has the address %q", address)
 	case current.Remaining <= 0:
-		return Moved{}, refuseMove("the key has no owner, so there is nothing to move")
+		return Moved{}, errors.New("the key has no owner: either it is misspelled, or its tenant starts with the next request")
 	case from < 0:
-		return Moved{}, refuseMove("the key's owner, %q, is not a replica of the service", current.Record.Owner)
-	case replicas[from].Peer == to.Peer:
-	case !to.Accepting:
-		return Moved{}, refuseMove("the replica at %q takes no keys, because it is full, unhealthy or shutting down", to.Address)
+		return Moved{}, fmt.Errorf("the key's owner, %q, is not a replica; if it is a command, retry when it has ended", current.Record.Owner)
+	case !to.Accepting && replicas[from].Peer != to.Peer:
+		return Moved{}, fmt.Errorf("the replica at %q takes no keys, because it is full, unhealthy or shutting down", to.Address)
 	case better >= 0:
-		return Moved{}, refuseMove("the replica at %q would take the key back, because its priority is %d and the target's %d; "+
+		return Moved{}, fmt.Errorf("the replica at %q would take the key back, because its priority is %d and the target's %d; "+
 			"stop that replica, or restart the target with its priority", replicas[better].Address, replicas[better].Priority, to.Priority)
 	}
 	return Moved{From: replicas[from].Peer, To: to.Peer, Epoch: current.Record.Epoch}, nil
@@ -98,7 +97,7 @@ func replicaAt(replicas []ReplicaInfo, address string) (at ReplicaInfo, found bo
 func (g *Guest) handOver(ctx context.Context, key string, to Peer) (epoch uint64, err error) {
 	target := g.converse(to.Owner, kindClaim, echoKey) // only checks that the target is alive
 	if err := g.awaitPeer(ctx, target); err != nil {
-		return 0, fmt.Errorf("the replica at %q: %w", to.Address, err)
+		return 0, &RefusedMoveError{fmt.Errorf("the replica at %q: %w", to.Address, err)}
 	}
 	defer func() {
 		if err != nil {
@@ -134,9 +133,9 @@ func (g *Guest) handOver(ctx context.Context, key string, to Peer) (epoch uint64
 	}
 }
 
-// awaitPeer waits until the guest's watch shows a replica, and so would show its responses.
+// awaitPeer waits until a replica has responded.
 func (g *Guest) awaitPeer(ctx context.Context, c *conversation) error {
-	for c.peer == "" {
+	for g.count(c.peer, kindEnd, echoKey) == 0 {
 		if _, err := c.step(); err != nil {
 			return err
 		}

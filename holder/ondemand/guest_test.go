@@ -282,6 +282,18 @@ func TestInspectDoesNotReadTheRecordsOfFormerGuests(t *testing.T) {
 	})
 }
 
+func TestMoveToTheLeaderIsRefusedWhileAFailbackWaits(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		f.joinOne(config{Service: "s", Keys: keys(1), Address: "a"}).use("k/0")
+		f.joinOne(config{Service: "s", Keys: keys(1), Address: "b", Priority: 1})
+		time.Sleep(20 * time.Second)
+		g, store := f.joinGuest()
+		_, err := g.Move(f.Context(), "k/0", "a")
+		require.ErrorContains(f, err, "would take the key back")
+		require.Zero(f, store.Calls(leasetest.Acquire), "a refusal leaves no record")
+	})
+}
+
 func TestInspectShowsTheLeaderAndTheFailback(t *testing.T) {
 	withFleet(t, func(f *fleet) {
 		inspect := func() []ondemand.ReplicaInfo {
@@ -299,12 +311,12 @@ func TestInspectShowsTheLeaderAndTheFailback(t *testing.T) {
 		f.joinOne(config{Service: "s", Keys: keys(1), Address: "b", Priority: 3})
 		time.Sleep(2 * time.Second)
 		require.Equal(f, []ondemand.ReplicaInfo{
-			{Peer: ondemand.Peer{Address: "a"}, Keys: 1, Accepting: true, Leads: "k/0"},
+			{Peer: ondemand.Peer{Address: "a"}, Accepting: true, Leads: "k/0"},
 			{Peer: ondemand.Peer{Address: "b"}, Accepting: true, Priority: 3, FailbackDue: true, FailbackIn: 7 * time.Second},
 		}, inspect())
 
 		time.Sleep(10 * time.Second)
-		leader := ondemand.ReplicaInfo{Peer: ondemand.Peer{Address: "b"}, Keys: 1, Accepting: true, Priority: 3, Leads: "k/0"}
+		leader := ondemand.ReplicaInfo{Peer: ondemand.Peer{Address: "b"}, Accepting: true, Priority: 3, Leads: "k/0"}
 		require.Equal(f, leader, inspect()[1])
 		a.store.Partition()
 		time.Sleep(ttl + 3*time.Second)

@@ -14,8 +14,6 @@ import (
 // ReplicaInfo is what a replica has last published about itself.
 type ReplicaInfo struct {
 	Peer
-	// Keys counts the keys that it runs or is about to get. It can be off by 2%.
-	Keys int
 	// Accepting is false while it is full, draining or not in [ModeNormal]. Suspect means that its latest keys have
 	// failed to start.
 	Accepting, Draining, Suspect bool
@@ -46,7 +44,7 @@ func Inspect(ctx context.Context, store lease.Store, service string) ([]ReplicaI
 	replicas := make([]ReplicaInfo, len(members))
 	for i, m := range members {
 		replicas[i] = ReplicaInfo{
-			Peer: peerOf(m), Keys: m.Keys, Accepting: m.Accepting, Draining: m.Draining, Suspect: m.Suspect,
+			Peer: peerOf(m), Accepting: m.Accepting, Draining: m.Draining, Suspect: m.Suspect,
 			Priority: m.Priority, Suspended: m.Failing, Leads: leaders[m.Owner],
 		}
 		if giver := slices.IndexFunc(members, func(g group.Member) bool { return g.Failback.To == m.Name }); giver >= 0 {
