@@ -78,7 +78,9 @@ func newWatchedBody(r *http.Request) (*watchedBody, *http.Request) {
 	ctx, cut := context.WithCancelCause(r.Context())
 	b := &watchedBody{source: r.Body, cut: cut}
 	b.changed.L = &b.mu
-	return b, r.WithContext(ctx)
+	r = r.WithContext(ctx)
+	r.Trailer = nil // the last read writes to that map, even while the handler is copying it; no hop passes it on
+	return b, r
 }
 
 // start begins to read ahead, and must precede Read. takeWindow is called at most once, and not after close.
