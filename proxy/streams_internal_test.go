@@ -88,7 +88,7 @@ func TestReadingAheadLeavesTheRequestAlone(t *testing.T) {
 		body, in := newWatchedBody(r)
 		defer body.close()
 		before := in.Clone(in.Context())
-		body.start(func() bool { return true })
+		body.start(func(int64) bool { return true })
 		_, _ = io.Copy(w, body)
 		assert.Equal(t, "1", r.Trailer.Get("Checksum"))
 		assert.Equal(t, before.Trailer, in.Trailer)

@@ -2,6 +2,8 @@ package proxy_test
 
 import (
 	"bytes"
+	"context"
+	"crypto/rand"
 	"fmt"
 	"io"
 	"net"
@@ -241,5 +243,79 @@ func TestUnreadGRPCResponseTakesLittleMemory(t *testing.T) {
 		defer response.Body.Close()
 		time.Sleep(time.Second)
 		require.Less(s, sent.read.Load(), int64(256<<10))
+	})
+}
+
+// The memory has room for six windows. Each stream needs one for a moment, and then stays open for small messages.
+func TestGRPCStreamGivesItsWindowBack(t *testing.T) {
+	for _, size := range []int{32 << 10, 64 << 10, 2 << 20} {
+		t.Run(fmt.Sprint(size), func(t *testing.T) {
+			simulate(t, func(s *service) {
+				s.machine.Memory = 16 << 20
+				r := s.startWithKeys()
+				r.handle("echo", func(w http.ResponseWriter, request *http.Request) {
+					for err := error(nil); err == nil; {
+						_ = http.NewResponseController(w).Flush()
+						part := make([]byte, 16<<10)
+						var n int
+						n, err = request.Body.Read(part)
+						_, _ = w.Write(part[:n])
+					}
+				})
+				s.client = s.newHTTP2Client()
+				var streams []func(size int)
+				for range 12 {
+					streams = append(streams, r.openEcho("/t/a/echo"))
+				}
+				for range 2 {
+					for _, echo := range streams {
+						echo(size)
+						for range 10 {
+							time.Sleep(200 * time.Millisecond)
+							for _, other := range streams {
+								other(10)
+							}
+						}
+					}
+				}
+			})
+		})
+	}
+}
+
+// openEcho opens a gRPC stream. The result sends that many bytes, and requires that they come back.
+func (r *replica) openEcho(target string) (echo func(size int)) {
+	body, send := io.Pipe()
+	context.AfterFunc(r.s.Context(), func() { _ = send.Close() })
+	response, err := r.s.client.Do(r.grpcCall(target, body))
+	require.NoError(r.s, err)
+	context.AfterFunc(r.s.Context(), func() { _ = response.Body.Close() })
+	return func(size int) {
+		sent, got := make([]byte, size), make([]byte, size)
+		_, _ = rand.Read(sent)
+		r.s.tasks.Go(func() { _, _ = send.Write(sent) })
+		_, err := io.ReadFull(response.Body, got)
+		require.NoError(r.s, err, "trailers: %v", response.Trailer)
+		require.True(r.s, bytes.Equal(sent, got))
+	}
+}
+
+// A stream that has given its window back must be watched again.
+func TestGRPCStreamPaysForItsWindowAgain(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.machine.Memory = 16 << 20
+		r := s.startWithKeys()
+		r.handle("wait", func(_ http.ResponseWriter, request *http.Request) { _, _ = io.CopyN(io.Discard, request.Body, 2<<20) })
+		s.client = s.newHTTP2Client()
+		flood := make(chan struct{})
+		for range 20 {
+			s.beginCall(r.grpcCall("/t/a/wait?5m", io.MultiReader(unsized(2<<20), gatedReader{flood}, new(zeros))))
+			time.Sleep(3 * time.Second)
+		}
+		open := r.open.Load()
+		close(flood)
+		require.EqualValues(s, 20, open)
+		time.Sleep(10 * time.Second)
+		require.InDelta(s, 3, r.open.Load(), 2)
 	})
 }
