@@ -20,7 +20,7 @@ func TestOutputEscapesInvisibleCharacters(t *testing.T) {
 	// Package quote tests every character. This test covers every command.
 	for _, char := range testsize.Pick(quotetest.Deceptive(), []string{"\u202e", "\U000e0041"}) {
 		key, owner := "k"+char+"1", "o"+char+"1"
-		i := invocation{cluster: clusterEchoing(char, key, owner)}
+		i := invocation{cluster: clusterEchoing(char, key, owner), env: []string{"LEASENODE_LITERAL=true"}} // for U+FEFF
 		for _, args := range commandsEchoing(t, char, key, owner) {
 			covered[args[0]] = true
 			checkEscapedOutput(t, i, args)
@@ -103,6 +103,10 @@ func commandsEchoing(t *testing.T, char, key, owner string) [][]string {
 		{"watch", "--after", char},
 		{"waiters", key},
 		{"sessions"},
+		{"acquire", "replicas/s/AAAAAAAAAA", "--owner", owner, "--attr", `report={"address":"` + char + `"}`},
+		{"service", "status", "s"},
+		{"service", "status", char},
+		{"service", "move", "s/k", "--to", "x" + char},
 		{"proxy", "--service", char, "--listen", char, "--key", char},
 		{"database", "export", key, char, "--sqlite", char},
 		{"init", "--timeout", "10ms"},

@@ -68,6 +68,7 @@ func timedCommands() []string {
 		"member list", "member add n4", "member add n4 --learner", "member replace n3", "member remove n3", "member promote n3", "member demote n3", "member transfer n3", "member transfer",
 		"evict k --epoch 1", "evict --owner o", "retire k", "retire --prefix k", "backup save " + os.DevNull, "backup save -",
 		"init", "settings get", "settings set max-keys=5",
+		"service status s", "service move s/k --to a:1",
 		"status", "watch", "watch --key k", "watch --sync",
 		"lock k -- true", "lock k --wait 0s -- true", "lock k --wait 200ms -- true",
 		"bench", "bench --op renew", "bench --op release", "bench --op get --stale", "bench --op acquire --count 1000000 --clients 2",
