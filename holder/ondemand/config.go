@@ -94,8 +94,8 @@ type Config[T any] struct {
 	// NoBalance, zero means no limit, because the next caller could start the key on another replica.
 	IdleTimeout time.Duration
 	// DrainTimeout is how long a key that moves to another replica waits for its callers, before it cancels their
-	// [Route.Context]. The key admits new callers meanwhile, but may hold them back near the end. Zero means
-	// [DefaultDrainTimeout].
+	// [Route.Context]. The key admits new callers meanwhile, but may hold them back near the end. A move that nobody
+	// needs can wait longer; see the package comment. Zero means [DefaultDrainTimeout].
 	DrainTimeout time.Duration
 	// MaxKeys limits the keys that the replica holds, including those that are starting or stopping.
 	// At the limit, a new key displaces the key that has been idle longest. Zero means 10,000 plus
