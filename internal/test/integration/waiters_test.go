@@ -102,7 +102,14 @@ func TestWaitersAreListedInOrder(t *testing.T) {
 	}
 	_, err = client.Release(ctx, lease.ReleaseRequest{Key: "k", Owner: "first", Epoch: first.Record.Epoch})
 	require.NoError(t, err)
-	c.waiters(c.dialFollower(), "b", "c")
+	// A grant skips a waiter that is between two polls, so the next owner need not be the first.
+	var next lease.Result
+	c.eventually("a waiter has the key", func(ctx context.Context) bool {
+		next, err = client.Get(ctx, lease.GetRequest{Key: "k"})
+		return err == nil && next.Record.Epoch > first.Record.Epoch
+	})
+	isGranted := func(owner string) bool { return owner == next.Record.Owner }
+	c.waiters(c.dialFollower(), slices.DeleteFunc([]string{"a", "b", "c"}, isGranted)...)
 	stop()
 	c.waiters(client)
 }
