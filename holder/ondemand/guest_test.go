@@ -121,6 +121,7 @@ func TestGuestReportsWhyItGetsNoKey(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withFleet(t, func(f *fleet) {
 				a := f.joinOwner(1, config{Service: c.service})
+				time.Sleep(tick) // a replica that is cut off while it publishes its key count is no member
 				g, store := f.joinGuest()
 				c.fault(a, store)
 				require.ErrorIs(f, g.Request(f.Context(), "k/0", a.Holder().Owner()), c.want)
