@@ -12,7 +12,7 @@ type offerState uint8
 const (
 	offerAssigned  offerState = iota // the key is free, and the peer was asked to start it
 	offerUnclaimed                   // the key is this replica's, and the peer has not responded
-	offerPreparing                   // the key is this replica's, and the peer is running [Config.Prepare]
+	offerPreparing                   // the key is this replica's, and the peer is preparing it, or waiting for a turn
 	offerClaimed                     // the key is this replica's, and the peer is waiting for it at the cluster
 )
 

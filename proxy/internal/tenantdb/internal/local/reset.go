@@ -23,7 +23,7 @@ const (
 	maxResetBacklog = 32 << 20
 	// resetLockAttempts take about a tenth of a second, without a sleep that would miss the gap between transactions.
 	resetLockAttempts = 100_000
-	// pauseRatio is how much longer the application runs than it is paused, so that it takes at most a fifth longer.
+	// pauseRatio is how much longer the application runs than it is paused.
 	pauseRatio = 5
 
 	// WatchInterval is how often to call [Copy.LimitWAL] while the application may be writing fast. A batch can add
