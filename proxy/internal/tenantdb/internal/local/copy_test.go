@@ -104,10 +104,10 @@ func TestClosedCopyLeavesNothingToCheckpoint(t *testing.T) {
 	require.Zero(t, info.Size())
 }
 
-// The limit on statements must keep SQLite from parsing a table, and from nothing that a copy does.
+// The limit on expressions must keep SQLite from parsing even the shortest definition, and from nothing that a copy does.
 func TestCopyDoesNotParseTheSchema(t *testing.T) {
 	r := newRecording(t)
-	r.exec("CREATE TABLE customers (id INTEGER PRIMARY KEY, name TEXT NOT NULL, address TEXT NOT NULL)")
+	r.exec("CREATE TABLE customers (name)")
 	require.True(t, r.checkpoint())
 	_, err := r.copy.reader.Exec("SELECT * FROM customers")
 	require.ErrorContains(t, err, "no such table")

@@ -29,20 +29,18 @@ const busyTimeout = 250 * time.Millisecond
 // cannot parse.
 func connect(path string) *sql.DB { return connectWith(path, "_pragma=writable_schema(ON)") }
 
-// maxStatementBytes is enough for a copy's own statements, and for those by which SQLite reads the schema.
-const maxStatementBytes = 80
-
 // prepareToWrite turns fsync off for a connection that commits or checkpoints, because no copy is used after a crash.
 //
 // That pragma loads the schema. A copy deals only in pages, and parsing 50 tables would take longer than the rest of its
-// start. So it first sets a limit, at which SQLite skips their definitions.
+// start. So it first forbids expressions. The query by which SQLite reads the schema then fails, which writable_schema
+// tolerates. The connection can still run pragmas and transactions, but no query.
 func prepareToWrite(db *sql.DB) error {
 	conn, err := db.Conn(context.Background())
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	if _, err := sqlite.Limit(conn, sqlite3.SQLITE_LIMIT_SQL_LENGTH, maxStatementBytes); err != nil {
+	if _, err := sqlite.Limit(conn, sqlite3.SQLITE_LIMIT_EXPR_DEPTH, 0); err != nil {
 		return err
 	}
 	_, err = conn.ExecContext(context.Background(), "PRAGMA synchronous = OFF")
