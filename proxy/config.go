@@ -104,6 +104,8 @@ type Config struct {
 	SQLiteLink string
 	// SQLiteRetention is how long older versions of a database can be exported.
 	SQLiteRetention time.Duration
+	// SQLiteHistoryMiB limits the logs of each key, which make those exports exact. It must be at most 1 << 30.
+	SQLiteHistoryMiB uint64
 	// SQLiteTimeout is how long a response or a move waits for commits to be stored. It must be positive.
 	SQLiteTimeout time.Duration
 
@@ -135,7 +137,9 @@ func DefaultConfig() Config {
 		MaxKeys:       10_000,
 		// With two days, you can export a database as it was at any time yesterday.
 		SQLiteRetention: 48 * time.Hour,
-		SQLiteTimeout:   tenantdb.DefaultTimeout,
+		// That holds two days of a small write every 3 s, even if its pages do not compress.
+		SQLiteHistoryMiB: 1024,
+		SQLiteTimeout:    tenantdb.DefaultTimeout,
 	}
 }
 
@@ -272,6 +276,7 @@ func (c *Config) validate(rules *keys.Rules) error {
 		"omitted without --key main, because tenants are spread over all replicas, and none of them leads")
 	require(c.MaxKeys > 0, "capacity", c.MaxKeys, "positive")
 	require(c.SQLiteRetention >= 0, "sqlite-retention", c.SQLiteRetention, "0 or more")
+	require(c.SQLiteHistoryMiB <= 1<<30, "sqlite-history-mib", c.SQLiteHistoryMiB, "at most 1073741824")
 	require(c.SQLiteTimeout > 0, "sqlite-timeout", c.SQLiteTimeout, "positive")
 	return errors.Join(faults...)
 }

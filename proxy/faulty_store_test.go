@@ -37,7 +37,7 @@ func (m *memoryStore) list(dir string) (found []objects.Object) {
 	defer m.mu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(m.objects)) {
 		if o := m.objects[name]; strings.HasPrefix(name, dir+"/") {
-			found = append(found, objects.Object{Name: name, Size: int64(len(o.content)), Time: o.time})
+			found = append(found, objects.Object{Name: name, Size: int64(len(o.content))})
 		}
 	}
 	return found

@@ -22,6 +22,10 @@ type (
 	Floors = tenantdb.Floors
 	// Summary is an entry of Store.List.
 	Summary = tenantdb.Summary
+	// UploadsRequest selects what Store.Uploads lists.
+	UploadsRequest = tenantdb.UploadsRequest
+	// StoredUpload is an entry of Store.Uploads.
+	StoredUpload = tenantdb.StoredUpload
 )
 
 // ServiceOf returns the service in a key of the form SERVICE/KEY, or a [*lease.InvalidError].

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"iter"
@@ -11,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/leasenode/leasenode/internal/base/quote"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/proxy"
 )
@@ -18,23 +18,39 @@ import (
 func (a *app) databaseListCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "list SERVICE[/KEY]",
-		Short: "List the tenants that have a database, or the versions of one",
-		Long: `List the tenants in the store, with the size of all their stored files and the time of the
-newest. With -o json, each tenant is one line. For SERVICE/KEY, list the versions that
-"export --at" can write.
+		Short: "List the tenants that have a database, or the history of one",
+		Long: `List the tenants in the store, with the size of all their stored files and the time of their
+last write. With -o json, each tenant is one line.
+
+For SERVICE/KEY, list the versions that are stored outside logs, and then the periods for which
+"export --at" is exact. With --since or --until, list each upload of that time instead: its
+version, which "export --at" takes, its size, and the bytes that the database uses afterward.
+Both take a duration before now (90m), a local time (15:04, "2006-01-02 15:04") or an RFC 3339
+timestamp. With -o json, each upload is one line.
 
 The command asks the cluster which tenants were erased, and omits them. If the cluster is
 down or lost, it warns, and may then list a tenant whose objects no proxy has deleted yet.
 It fails after the list if the store has lost a tenant.`,
 		Example: `  leasenode database list notes --sqlite s3://bucket/notes
-  leasenode database list notes/acme --sqlite s3://bucket/notes`,
+  leasenode database list notes/acme --sqlite s3://bucket/notes
+  leasenode database list notes/acme --sqlite s3://bucket/notes --since 09:20 --until 09:30`,
 		Args: arguments{what: "SERVICE or SERVICE/KEY", min: 1, max: 1}.check,
 	}
 	url := storeFlag(cmd)
+	since := cmd.Flags().String("since", "", "list a tenant's uploads from this duration or time on")
+	until := cmd.Flags().String("until", "", "list a tenant's uploads up to this duration or time")
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		service, _, isKey := strings.Cut(args[0], "/")
 		if _, err := proxy.ServiceOf(args[0]); isKey && err != nil {
 			return err
+		}
+		uploads, err := a.parseRange(*since, *until)
+		if err != nil {
+			return err
+		}
+		hasRange := *since != "" || *until != ""
+		if hasRange && !isKey {
+			return usagef("--since and --until need one tenant, as in %s/KEY", quote.Cell(service))
 		}
 		store, err := proxy.OpenStore(ctx, *url, service)
 		if err != nil {
@@ -45,8 +61,12 @@ It fails after the list if the store has lost a tenant.`,
 			return err
 		}
 		floors := a.readFloors(ctx, store, args[0])
+		if hasRange {
+			uploads.Key, uploads.Floors = args[0], floors
+			return a.listUploads(ctx, store, uploads)
+		}
 		if isKey {
-			return a.listVersions(ctx, store, floors, args[0])
+			return a.listHistory(ctx, store, floors, args[0])
 		}
 		return a.listTenants(ctx, store, floors)
 	})
@@ -108,7 +128,11 @@ func (a *app) listTenants(ctx context.Context, store *proxy.Store, floors proxy.
 		fmt.Fprintf(a.stdout, row, "KEY", "STORED BYTES", "LAST WRITE")
 	}
 	absent, err := store.List(ctx, floors, func(t proxy.Summary) error {
-		return a.show(t, func(w io.Writer) { fmt.Fprintf(w, row, t.Key, t.Bytes, t.LastWrite.Format(time.RFC3339)) })
+		lastWrite := "unknown"
+		if !t.LastWrite.IsZero() {
+			lastWrite = t.LastWrite.Format(time.RFC3339)
+		}
+		return a.show(t, func(w io.Writer) { fmt.Fprintf(w, row, t.Key, t.Bytes, lastWrite) })
 	})
 	if err == nil && len(absent) > 0 {
 		return fmt.Errorf("the list is incomplete, because the store has lost all objects of %d of its tenants, "+
@@ -118,20 +142,4 @@ func (a *app) listTenants(ctx context.Context, store *proxy.Store, floors proxy.
 			len(absent), absent[0])
 	}
 	return err
-}
-
-func (a *app) listVersions(ctx context.Context, store *proxy.Store, floors proxy.Floors, key string) error {
-	versions, err := store.Versions(ctx, floors, key)
-	if len(versions) == 0 && err != nil {
-		return err
-	}
-	rows := [][]string{{"VERSION", "WRITTEN"}}
-	for _, v := range versions {
-		row := []string{v.Version.String(), v.Time.Format("2006-01-02T15:04:05.000Z")}
-		if v.Stray {
-			row = append(row, "stray")
-		}
-		rows = append(rows, row)
-	}
-	return errors.Join(a.show(map[string]any{"versions": versions}, func(w io.Writer) { writeColumns(w, rows) }), err)
 }

@@ -5,7 +5,9 @@ package main
 import (
 	"context"
 	"database/sql"
+	"os"
 	"path/filepath"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -58,4 +60,36 @@ func TestDatabaseListReadsOnlyTheFloorsThatItNeeds(t *testing.T) {
 	require.Empty(t, all.stderr)
 	require.Contains(t, all.stdout, "notes/acme")
 	require.NotContains(t, all.stdout, "notes/gone")
+}
+
+func TestDatabaseListShowsTheHistoryOfATenant(t *testing.T) {
+	memory := leasetest.NewMemory(lease.NewSystemClock())
+	i := invocation{cluster: fakeCluster{Store: memory, Watcher: memory}}
+	store, file := filepath.Join(t.TempDir(), "store"), filepath.Join(t.TempDir(), "a.db")
+	db, err := sql.Open("sqlite", file)
+	require.NoError(t, err)
+	defer db.Close()
+	for _, statement := range []string{"CREATE TABLE t AS SELECT randomblob(100000)", "DELETE FROM t", "INSERT INTO t VALUES (1)"} {
+		_, err = db.Exec(statement)
+		require.NoError(t, err)
+		require.Equal(t, exitOK, i.run("database", "import", "notes/acme", file, "--sqlite", store).code)
+	}
+	list := func(flags ...string) string {
+		got := i.run(append([]string{"database", "list", "notes/acme", "--sqlite", store}, flags...)...)
+		return got.stdout + got.stderr
+	}
+	require.Regexp(t, `^VERSION +WRITTEN\n(1\.\d\.1 +\S+Z\n){3}\nEXACT FROM +UNTIL\n\S+Z +now\n$`, list())
+	require.Regexp(t, `CHANGE\n1.1.1 .* 106496 +-\n1.2.1 .* 8192 +-98304\n1.3.1 .* 8192 +\+0\n$`, list("--since", "1h"))
+	require.Regexp(t, `^(\{"version":"1.\d.1","time":"\S+","upload_bytes":\d+,"used_bytes":\d+}\n){3}$`, list("--since", "1h", "-o", "json"))
+	require.Contains(t, list("--until", "1h"), "no upload of that time")
+	require.Contains(t, list("--since", "1h", "--until", "2h"), `--until "2h" is before --since "1h"`)
+	require.Contains(t, list("--until", "noon"), `invalid --until "noon"`)
+	require.Equal(t, exitUsage, i.run("database", "list", "notes", "--sqlite", store, "--since", "1h").code)
+
+	second := strings.Fields(strings.Split(list(), "\n")[2])[1]
+	lost, _ := filepath.Glob(store + "/tenants/*/pages-1.2.1-*")
+	require.NoError(t, os.Remove(lost[0]))
+	got := i.run("database", "export", "notes/acme", file+".old", "--sqlite", store, "--at", second)
+	require.Contains(t, got.stdout, "version 1.1.1,")
+	require.Regexp(t, `not exact: it may lack the writes of the \S+ from \S+Z to `+second, got.stderr)
 }

@@ -161,7 +161,7 @@ func TestHelpNamesEnvironment(t *testing.T) {
 			"advertise", "allow-exposed-upstream", "callback", "capacity", "client-timeout", "drain-timeout", "grace-period",
 			"hang-timeout", "health", "idle-timeout", "key", "keyless", "listen", "listen-tls-ca",
 			"listen-tls-cert", "listen-tls-key", "log-format", "log-level", "metrics-addr", "no-balance",
-			"priority", "service", "shutdown-delay", "sqlite", "sqlite-link", "sqlite-retention", "sqlite-timeout",
+			"priority", "service", "shutdown-delay", "sqlite", "sqlite-history-mib", "sqlite-link", "sqlite-retention", "sqlite-timeout",
 			"start-timeout", "ttl", "upstream",
 		},
 		"leasenode serve": {

@@ -137,9 +137,9 @@ func TestParseSince(t *testing.T) {
 		"04:05":                        time.Date(2030, 3, 4, 4, 5, 0, 0, zone),
 		"04:05:06":                     time.Date(2030, 3, 4, 4, 5, 6, 0, zone),
 	} {
-		got, err := parseSince(text, now)
+		got, err := parsePast("--since", text, now)
 		if err != nil || !got.Equal(want) {
-			t.Errorf("parseSince(%q) = %v, %v, want %v", text, got, err, want)
+			t.Errorf("parsePast(%q) = %v, %v, want %v", text, got, err, want)
 		}
 	}
 	for _, bad := range []string{"yesterday", "-1h", "0s", "7d", "2030-13-01", "1700000000"} {

@@ -110,6 +110,27 @@ func databases() []Mutant {
 			Test:    "TestCompactionStaysInItsEpochUnlessItGivesASnapshot",
 		},
 		{
+			Name:    "history-archived-without-the-lease",
+			Rule:    "an owner archives an upload only if it has renewed its lease after storing it",
+			Edits:   []Edit{{File: tenantdb + "/collector.go", Old: "c.held.Renew(ctx)", New: "ctx.Err()"}},
+			Package: "./" + tenantdb,
+			Test:    "TestFormerOwnerArchivesNoStray",
+		},
+		{
+			Name:    "history-outlasts-an-erasure",
+			Rule:    "an erasure deletes the history",
+			Edits:   []Edit{{File: tenantdb + "/erase.go", Old: "archive.forgotten...", New: "archive.tempFiles..."}},
+			Package: "./" + tenantdb,
+			Test:    "TestErasureDeletesTheHistory",
+		},
+		{
+			Name:    "history-logged-across-a-gap",
+			Rule:    "a log has every upload of its period",
+			Edits:   []Edit{{File: tenantdb + "/internal/catalog/archive.go", Old: "c.follows(u.File, previous)", New: "true"}},
+			Package: "./" + tenantdb,
+			Test:    "TestDamagedUploadLeavesAGapInTheHistory",
+		},
+		{
 			Name: "database-strays-deleted",
 			Rule: "only known ancestors of the head are deleted",
 			Edits: []Edit{{

@@ -1,6 +1,7 @@
 package sqlitetest_test
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
 	"os"
@@ -121,6 +122,7 @@ type trial struct {
 	faults      string
 	seed        int
 	environment string // if set, the directory in which each replica saves its variables
+	retention   string // if set, it replaces the usual one
 }
 
 // outcome is what the harness has left after a trial.
@@ -168,7 +170,7 @@ func (h harness) runPriorities(t *testing.T, proxy string, seed int) {
 func (h harness) replicaCommand(tr trial, location string) []string {
 	proxy := []string{
 		tr.proxy, "proxy", "--service", "notes", "--sqlite", location,
-		"--sqlite-retention", "3s", // so that garbage is deleted during the run
+		"--sqlite-retention", cmp.Or(tr.retention, "3s"), // so that garbage is deleted during the run
 		"--log-level", "debug", "--log-format", "text",
 	}
 	if slices.Contains(tr.application, leaderApp) {

@@ -44,10 +44,13 @@ type operator struct {
 	leasenode, dir          string
 	random                  *rand.Rand
 	stored, lost            map[string][]string // the edits of each key that have succeeded, and those that were killed
+	seen                    []exported
 	edits, kills, handovers int
+	pastTimes               int // that it has compared with what it had seen
 }
 
-// runCommands checks that commands lose none of the application's writes, and none of their own.
+// runCommands checks that commands lose none of the application's writes, and none of their own, and that past times can
+// be exported.
 func (h harness) runCommands(t *testing.T, proxy, store string) {
 	t.Parallel()
 	o := &operator{
@@ -65,13 +68,13 @@ func (h harness) runCommands(t *testing.T, proxy, store string) {
 	})
 	result := h.run(t, trial{
 		proxy: proxy, application: []string{"python3", "examples/python/app.py"}, store: store, faults: "owner", seed: *first,
-		environment: o.dir,
+		environment: o.dir, retention: "1h",
 	})
 	stop()
 	operating.Wait()
-	t.Logf("%d edits, %d killed commands, %d moves", o.edits, o.kills, o.handovers)
+	t.Logf("%d edits, %d killed commands, %d moves, %d past times", o.edits, o.kills, o.handovers, o.pastTimes)
 	require.Equal(t, exitPass, result.code, "exit code of the harness")
-	require.Positive(t, min(o.edits, o.kills, o.handovers))
+	require.Positive(t, min(o.edits, o.kills, o.handovers, o.pastTimes))
 }
 
 // step acts on a key that has an owner. Any command may fail during a fault.
@@ -88,6 +91,7 @@ func (o *operator) step(ctx context.Context, id string) {
 	}
 	key := listing.Leases[o.random.IntN(len(listing.Leases))].Key
 	target := listing.Leases[o.random.IntN(len(listing.Leases))].Attributes.Address
+	o.checkPast(ctx, key)
 	const move = `"$0" service move "$1" --to "$2"`
 	switch n := o.random.IntN(12); {
 	case n == 0:

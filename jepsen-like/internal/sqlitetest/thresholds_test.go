@@ -28,7 +28,7 @@ func lowThresholds() []mutants.Edit {
 		lower(compaction, "negligibleBytes", "1 << 20", "1 << 10"),
 		lower(compaction, "maxSnapshotAge", "7 * 24 * time.Hour", "40 * time.Second"),
 		lower(compaction, "maxAgeWithoutSpare", "time.Hour", "20 * time.Second"),
-		lower("internal/catalog/garbage.go", "maxMarkers", "2 * maxFiles", "4"),
+		lower("internal/catalog/garbage.go", "maxMarkers", "512", "4"),
 		// Each file has up to four ranges, whatever its size.
 		{
 			File: tenantdb + "internal/local/restore.go",
@@ -37,7 +37,8 @@ func lowThresholds() []mutants.Edit {
 		},
 		lower("internal/local/reset.go", "resetBytes", "8 << 20", "64 << 10"),
 		lower("cache.go", "minCachedBytes", "256 << 10", "0"),
-		lower("tenant.go", "minGarbageMarkers", "16", "2"),
+		lower("collector.go", "minGarbageMarkers", "16", "2"),
+		lower("collector.go", "minGarbageFiles", "128", "6"),
 		lower("maintenance.go", "deletionInterval", "10 * time.Second", "time.Second"),
 		// Each cleanup lists every tenant, which is expensive for SeaweedFS.
 		lower("cleanup.go", "cleanupInterval", "24 * time.Hour", "10 * time.Second"),
@@ -73,6 +74,7 @@ func mechanisms() []mechanism {
 		{"prefetches", `prefetched the database`},
 		{"starts from a prefetch", `found the database in the cache.* prefetched=true`},
 		{"ranged downloads", `downloaded a further range`},
+		{"logs", `updated the history of the database.* bytes=[1-9]`},
 		{"cleanups of sleeping tenants", `cleaned up the database.* files=[1-9]`},
 	}
 }

@@ -181,7 +181,8 @@ func TestOperationsPage(t *testing.T) {
 	o.do("Run a nightly job on each tenant")
 	require.Equal(t, "a", p.notes("acme"))
 
-	o.env = append(o.env, "BEFORE="+time.Now().Format(time.RFC3339Nano))
+	uploads := strings.Split(strings.TrimSpace(o.do("Find a bad write")), "\n")
+	o.env = append(o.env, "BEFORE="+strings.Fields(uploads[len(uploads)-1])[0])
 	o.shell(fmt.Sprintf(query, "DELETE FROM notes"))
 	p.addNote("acme", "later")
 	o.do("Undo a bad DELETE")

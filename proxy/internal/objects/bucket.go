@@ -447,7 +447,7 @@ func (b *bucket) List(ctx context.Context, dir string, visit func(Object)) error
 	return b.list(ctx, b.key(dir+"/"), func(o types.Object) {
 		name := strings.TrimPrefix(aws.ToString(o.Key), b.prefix)
 		if !strings.HasSuffix(name, "/") { // some tools store such an object for each directory
-			visit(Object{Name: name, Size: aws.ToInt64(o.Size), Time: aws.ToTime(o.LastModified)})
+			visit(Object{Name: name, Size: aws.ToInt64(o.Size)})
 		}
 	})
 }

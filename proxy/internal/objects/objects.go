@@ -9,7 +9,8 @@ import (
 	"errors"
 	"io"
 	"strings"
-	"time"
+
+	"github.com/leasenode/leasenode/internal/base/diskspace"
 )
 
 // Manifest is the object that every store has. Its absence distinguishes a missing store from an empty one.
@@ -29,11 +30,10 @@ var (
 	ErrUnavailable = errors.New("the store is unavailable")
 )
 
-// Object is an entry of a listing.
+// Object is an entry of a listing. It has no time, because a copy of the store would change that.
 type Object struct {
 	Name string
 	Size int64
-	Time time.Time
 }
 
 // Range is a part of an object. Length must be positive.
@@ -56,6 +56,12 @@ type Store interface {
 	Location() string
 	// Close closes idle connections.
 	Close()
+}
+
+// Volume is a [Store] that can fill up.
+type Volume interface {
+	// Space measures its file system.
+	Space(ctx context.Context) (diskspace.Space, error)
 }
 
 type transferKey struct{}

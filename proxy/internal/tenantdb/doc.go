@@ -34,7 +34,11 @@
 //	upload.go         its uploads
 //	barrier.go        waiting for them
 //	wal.go            keeping its write-ahead log small
-//	maintenance.go    merging its uploads, and deleting the objects that are no longer needed
+//	maintenance.go    merging its uploads
+//	collector.go      deleting the objects that are no longer needed
+//	archiver.go       keeping the uploads among those in the tenant's archive, and trimming that
+//	archive.go        the names of an archive's objects
+//	archive_log.go    the format of its logs
 //	cache.go          keeping and prefetching stored files
 //	standby.go        prefetching the only key of a service all the time
 //	vanished.go       uploading files again that the store has lost
@@ -48,9 +52,11 @@
 //	adopt.go          changing the store or the cluster
 //	moved.go          marking a store that was replaced
 //	export.go         export to a SQLite file
+//	past.go           restoring an earlier version for it
 //	import.go         import from one
 //	edit.go           a command's changes to a database
-//	list.go           listing tenants and versions
+//	list.go           listing tenants
+//	versions.go       listing the history of one
 //
 // docs/guides/sqlite.md states the guarantees.
 package tenantdb

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"os"
 	"slices"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -65,7 +66,7 @@ func (e *Edit) restore(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	e.copy = local.NewCopy(dir, e.tenant.store.epoch(e.held.Epoch()), r.restored)
+	e.copy = local.NewCopy(dir, e.tenant.store.epoch(e.held.Epoch()), r.restored, e.tenant.store.bound.clock.Wall)
 	_, err = e.copy.Attach(ctx)
 	return err
 }
@@ -114,20 +115,31 @@ func (e *Edit) compact(ctx context.Context, f catalog.File) (catalog.File, error
 	if err != nil {
 		return f, err
 	}
+	now := e.tenant.store.bound.clock.Wall()
+	snapshotTime, err := local.CaptureTime(ctx, e.chain[0], e.copy.Read)
+	if err != nil {
+		return f, err
+	}
 	// A snapshot that takes the place of an upload never has an exact spare, so it is no use to ask for one.
 	owner := catalog.Owner{
 		Epoch:         f.Version.Epoch,
 		DatabaseBytes: state.DatabaseBytes(),
-		Now:           e.tenant.store.bound.clock.Wall(),
+		SnapshotAge:   now.Sub(snapshotTime),
 	}
-	if inputs := catalog.Compaction(append(slices.Clone(e.chain), f), owner); inputs != nil {
-		return e.copy.Merge(ctx, inputs)
+	inputs := catalog.Compaction(append(slices.Clone(e.chain), f), owner)
+	if inputs == nil {
+		inputs = append(catalog.Absorbed(e.chain, f), f)
 	}
-	if absorbed := catalog.Absorbed(e.chain, f); len(absorbed) > 0 {
-		return e.copy.Merge(ctx, append(absorbed, f))
+	// A checkpoint may have captured f long before the command's end, which is when its changes take effect.
+	captured, err := local.CaptureTime(ctx, f, e.copy.Read)
+	if err != nil || (len(inputs) == 1 && now.Sub(captured) < maxCaptureAge) {
+		return f, err
 	}
-	return f, nil
+	return e.copy.MergeAs(ctx, local.Merging{Inputs: inputs, Base: inputs[0].Base, Version: f.Version, Time: now})
 }
+
+// maxCaptureAge is an error in the time of a command's upload that is not worth writing its file again.
+const maxCaptureAge = time.Second
 
 // HasChanges reports whether [Edit.Store] would have anything to store.
 func (e *Edit) HasChanges() bool { return e.copy.HasCommits() }

@@ -31,6 +31,8 @@ var (
 var (
 	errForgotten = errors.New("the key was forgotten")
 	errClosed    = errors.New("the database is closed")
+
+	errArchiveUnlisted = errors.New("cannot list the history")
 )
 
 // corruptError is [ErrCorrupt] with its cause.

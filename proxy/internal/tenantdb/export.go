@@ -1,7 +1,6 @@
 package tenantdb
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -60,10 +59,21 @@ type Exported struct {
 	Version Version `json:"version"`
 	// Time is when its last commit was uploaded, on the clock of the proxy.
 	Time time.Time `json:"time"`
+	Precision
 	// Strays has the last version of each series that is not part of the history.
 	Strays []Version `json:"strays,omitempty"`
 	// Corrupt names the objects that the export had to do without.
 	Corrupt []string `json:"corrupt,omitempty"`
+}
+
+// Precision says how close an export is to what was requested.
+type Precision struct {
+	// Exact says that it has every write up to [ExportRequest].At, and no later one. An export without that is exact.
+	Exact bool `json:"exact"`
+	// IncompleteSince is set if it may lack writes. Those are from that time on.
+	IncompleteSince time.Time `json:"incomplete_since,omitzero"`
+	// ClocksDisagree says that the uploads' times decrease somewhere, so that another version fits the time too.
+	ClocksDisagree bool `json:"clocks_disagree,omitzero"`
 }
 
 // Export writes a database to an ordinary SQLite file. It only reads the store, so it needs no cluster, and the
@@ -108,7 +118,7 @@ func (s *Store) Export(ctx context.Context, req ExportRequest) (result Exported,
 			return gapError{catalog.MissingError(earlier.Head())}
 		}
 		result.Strays = l.Strays()
-		chain, err = r.restoreRequested(ctx, l.Catalog, req)
+		chain, err = r.restoreRequested(ctx, l.Catalog, req, &result)
 		return err
 	})
 	if corrupt, ok := errors.AsType[corruptError](err); ok && !req.At.IsZero() {
@@ -131,79 +141,40 @@ func (s *Store) Export(ctx context.Context, req ExportRequest) (result Exported,
 		return result, err
 	}
 	for _, corrupt := range r.corrupt {
-		result.Corrupt = append(result.Corrupt, r.fileName(corrupt.File))
+		result.Corrupt = append(result.Corrupt, r.objectName(corrupt.File))
 	}
 	result.Version = last.Version
 	result.Time = captured.UTC()
 	return result, r.dir.Save(req.Path)
 }
 
-// restoreRequested returns a chain that is not empty, or an error.
-func (r *restorer) restoreRequested(ctx context.Context, c catalog.Catalog, req ExportRequest) ([]catalog.File, error) {
-	isRequested := func(f catalog.File) bool { return f.Version == req.Version }
+// restoreRequested returns a chain that is not empty, or an error. It sets the precision of result, and adds the corrupt
+// objects that are not in r.corrupt.
+func (r *restorer) restoreRequested(ctx context.Context, c catalog.Catalog, req ExportRequest, result *Exported) (chain []catalog.File, err error) {
+	result.Exact = true
+	isListed := slices.ContainsFunc(c.Files, func(f catalog.File) bool { return f.Version == req.Version })
+	if isListed {
+		if chain, err = r.restore(ctx, c, req.Version); !errors.Is(err, ErrCorrupt) { // or a log may have it too
+			return chain, err
+		}
+		r.corrupt = nil
+	}
 	switch {
-	case slices.ContainsFunc(c.Files, isRequested):
-		return r.restore(ctx, c, req.Version)
-	case !req.Version.IsZero() && !c.IsEmpty():
-		return nil, fmt.Errorf("%s has no version %v", r.key, req.Version)
-	case c.Head().IsZero():
+	case c.IsEmpty(), c.Head().IsZero() && req.Version.IsZero():
 		return nil, r.noDataError()
-	case req.At.IsZero():
+	case req.At.IsZero() && req.Version.IsZero():
 		return r.restore(ctx, c, c.Head())
-	default:
-		return r.restoreUntil(ctx, c, req.At)
 	}
-}
 
-// restoreUntil restores the newest intact version that is not later than cutoff.
-func (r *restorer) restoreUntil(ctx context.Context, c catalog.Catalog, cutoff time.Time) (chain []catalog.File, err error) {
-	history := c.History()
-	if len(history) == 0 { // no chain is complete, so report which file the head lacks
-		return r.restore(ctx, c, c.Head())
+	p, err := r.readPast(ctx, c)
+	if err != nil {
+		return nil, err
 	}
-	candidates, err := r.historyUntil(ctx, history, cutoff)
-	for _, last := range slices.Backward(candidates) {
-		chain, err = r.restore(ctx, c, last.Version)
-		if !errors.Is(err, ErrCorrupt) {
-			break
-		}
+	if req.Version.IsZero() {
+		chain, result.Precision, err = p.restoreAt(ctx, req.At)
+	} else {
+		chain, err = p.restoreNamed(ctx, req.Version)
 	}
+	result.Corrupt = p.corruption
 	return chain, err
-}
-
-// historyUntil returns the part of a history that is not later than cutoff, or an error if that part is empty.
-func (t tenant) historyUntil(ctx context.Context, history []catalog.File, cutoff time.Time) ([]catalog.File, error) {
-	history = slices.Clone(history)
-	// The result can be empty because all files are corrupt, or because all readable ones are too new.
-	var whyEmpty error
-
-	// This is a binary search. Invariant: history[:low] is at or before cutoff, and history[high:] is after it.
-	low, high := 0, len(history)
-	for low < high {
-		middle := (low + high) / 2
-		// The times of a listing are rounded, and change when a store is copied.
-		captured, err := local.CaptureTime(ctx, history[middle], t.fetch)
-		_, corrupt := errors.AsType[*local.CorruptError](err)
-		switch {
-		case corrupt: // its time is unknown, so continue without it
-			whyEmpty = cmp.Or[error](whyEmpty, corruptError{err})
-			history = slices.Delete(history, middle, middle+1)
-			high--
-		case err != nil:
-			return nil, err
-		case captured.After(cutoff):
-			whyEmpty = t.tooEarlyError(captured)
-			high = middle
-		default:
-			low = middle + 1
-		}
-	}
-	if low == 0 {
-		return nil, whyEmpty
-	}
-	return history[:low], nil
-}
-
-func (t tenant) tooEarlyError(oldest time.Time) error {
-	return fmt.Errorf("the oldest retained version of %s is from %s", t.key, oldest.UTC().Format(time.RFC3339Nano))
 }

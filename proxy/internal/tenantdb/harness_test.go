@@ -43,6 +43,7 @@ type service struct {
 	t       *testing.T
 	cluster *leasetest.Memory
 	dir     string
+	scratch string         // has the local copies and the exports
 	clock   lease.Clock    // of the binding
 	log     logtest.Buffer // of all replicas
 	// expectsLoss lets a replica end with a kept copy.
@@ -57,7 +58,13 @@ func newService(t *testing.T) *service {
 
 func newSerialService(t *testing.T) *service {
 	clock := lease.NewSystemClock()
-	return &service{t: t, cluster: leasetest.NewMemory(clock), dir: filepath.Join(t.TempDir(), "store"), clock: clock}
+	return &service{t: t, scratch: t.TempDir(), cluster: leasetest.NewMemory(clock), dir: filepath.Join(t.TempDir(), "store"), clock: clock}
+}
+
+func (s *service) tempDir() string {
+	dir, err := os.MkdirTemp(s.scratch, "")
+	require.NoError(s.t, err)
+	return dir
 }
 
 func (s *service) store(at Location) *Store {
@@ -91,7 +98,7 @@ func (s *service) export(at time.Time) (string, error) {
 
 func (s *service) exportAs(req ExportRequest) (notes string, result Exported, err error) {
 	req.Key = acme
-	req.Path = filepath.Join(s.t.TempDir(), "export.db")
+	req.Path = filepath.Join(s.tempDir(), "export.db")
 	result, err = s.store(Location{s.dir, "notes"}).Export(s.t.Context(), req)
 	if err != nil {
 		return "", result, err
@@ -115,7 +122,7 @@ func (s *service) replica(changes ...func(*Config)) *replica {
 	observed := &observedStore{Store: store.objects.Store}
 	store.objects.Store = observed
 	config := Config{
-		Store: store, TempDir: s.t.TempDir(), Retention: time.Hour, Timeout: waitTimeout,
+		Store: store, TempDir: s.tempDir(), Retention: time.Hour, HistoryBytes: 1 << 30, Timeout: waitTimeout,
 		Metrics: NewMetrics(nil), Clock: lease.NewSystemClock(),
 		Log: slog.New(slog.NewTextHandler(io.MultiWriter(s.t.Output(), &s.log), nil)),
 	}

@@ -79,9 +79,17 @@ func (s *Store) Import(ctx context.Context, held *holder.Lease, snapshot *Snapsh
 			return err
 		}
 	}
-	f := snapshot.file
-	f.Version.Epoch = s.epoch(held.Epoch())
-	return t.putOnlyFile(ctx, held, f, snapshot.dir.FilePath(snapshot.file))
+	// The previous owner has kept writing since the snapshot was made, so that gets a later time.
+	f, err := snapshot.dir.MergeAs(ctx, local.Merging{
+		Inputs:  []catalog.File{snapshot.file},
+		Version: catalog.Version{Epoch: s.epoch(held.Epoch()), TXID: snapshot.file.Version.TXID},
+		Time:    s.bound.clock.Wall(),
+	})
+	if err != nil {
+		return err
+	}
+	defer snapshot.dir.RemoveFiles([]catalog.File{f})
+	return t.putOnlyFile(ctx, held, f, snapshot.dir.FilePath(f))
 }
 
 // putOnlyFile stores the file at path as the first and last of an epoch, after the marker of its origin.

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"hash/maphash"
-	"slices"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -17,7 +16,7 @@ import (
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/local"
 )
 
-// This file implements "leasenode database list".
+// This file implements "leasenode database list" for a service.
 
 // Floors has the highest erased epoch of each forgotten tenant. The zero value has none.
 type Floors struct {
@@ -27,6 +26,8 @@ type Floors struct {
 	// OtherServer names the known addresses of the bound store, if this one has none of them. It may then be a copy.
 	OtherServer string
 }
+
+func (f Floors) of(key string) catalog.Epoch { return f.byKey[key] }
 
 // ReadFloors returns what the cluster has declared erased, of which the store may still have objects. The store can be
 // a copy of the one that the cluster is bound to. For any other, the error is [ErrWrongStore].
@@ -86,12 +87,12 @@ type Summary struct {
 	Key string `json:"key"`
 	// Bytes is the size of all its files, including the history.
 	Bytes int64 `json:"stored_bytes"`
-	// LastWrite is the time of its newest file, which a copy of the store may have changed.
-	LastWrite time.Time `json:"last_write"`
+	// LastWrite is the time of the current version, as in [Exported]. It is zero if that is missing or corrupt.
+	LastWrite time.Time `json:"last_write,omitzero"`
 }
 
-// List visits each tenant that has a database, until visit fails. It sends one request per 1,000 objects. absent has the
-// index entries of the tenants that have no objects.
+// List visits each tenant that has a database, until visit fails. It sends one request per tenant, and one per 1,000
+// objects. absent has the index entries of the tenants that have no objects.
 func (s *Store) List(ctx context.Context, floors Floors, visit func(Summary) error) (absent []string, err error) {
 	ctx, stop := context.WithCancelCause(objects.WithRetryLimit(ctx, DefaultTimeout))
 	defer stop(nil)
@@ -100,6 +101,21 @@ func (s *Store) List(ctx context.Context, floors Floors, visit func(Summary) err
 	if err := s.listIndex(ctx, func(name string) { unseen[maphash.String(seed, name)] = true }); err != nil {
 		return nil, err
 	}
+	archiveBytes := map[uint64]int64{}
+	err = s.listArchives(ctx, floors.of, func(t tenant, l archiveListing) {
+		archiveBytes[maphash.String(seed, t.key)] = l.entries.Bytes()
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	var batch []undated
+	flush := func() {
+		if err := visitDated(ctx, batch, visit); err != nil {
+			stop(err)
+		}
+		batch = nil
+	}
 	err = s.listTenants(ctx, floors, func(t tenant, l listing) {
 		if _, erased := floors.byKey[t.key]; erased || !l.IsEmpty() {
 			delete(unseen, maphash.String(seed, t.indexName()))
@@ -107,16 +123,12 @@ func (s *Store) List(ctx context.Context, floors Floors, visit func(Summary) err
 		if l.Head().IsZero() || ctx.Err() != nil {
 			return
 		}
-		summary := Summary{Key: t.key, Bytes: catalog.Bytes(l.Files)}
-		for _, f := range l.Files {
-			if f.Time.After(summary.LastWrite) {
-				summary.LastWrite = f.Time.UTC()
-			}
-		}
-		if err := visit(summary); err != nil {
-			stop(err)
+		bytes := catalog.Bytes(l.Files) + archiveBytes[maphash.String(seed, t.key)]
+		if batch = append(batch, undated{Summary{Key: t.key, Bytes: bytes}, t, l.Catalog}); len(batch) == maxUndated {
+			flush()
 		}
 	})
+	flush()
 	if err := cmp.Or(context.Cause(ctx), err); err != nil || len(unseen) == 0 {
 		return nil, err
 	}
@@ -126,6 +138,53 @@ func (s *Store) List(ctx context.Context, floors Floors, visit func(Summary) err
 		}
 	})
 	return absent, err
+}
+
+// maxUndated is how many tenants wait for the time of their last write.
+const maxUndated = 4 * maxHeaderReads
+
+// undated is a summary without its time.
+type undated struct {
+	Summary
+	tenant  tenant
+	objects catalog.Catalog
+}
+
+func visitDated(ctx context.Context, batch []undated, visit func(Summary) error) error {
+	reads, ctx := errgroup.WithContext(ctx)
+	reads.SetLimit(maxHeaderReads)
+	for i, u := range batch {
+		reads.Go(func() (err error) {
+			batch[i].LastWrite, err = u.tenant.readLastWrite(ctx, u.objects)
+			return err
+		})
+	}
+	err := reads.Wait()
+	for i := 0; err == nil && i < len(batch); i++ {
+		err = visit(batch[i].Summary)
+	}
+	return err
+}
+
+// readLastWrite returns the time of the head, or zero if no intact file has it.
+func (t tenant) readLastWrite(ctx context.Context, c catalog.Catalog) (captured time.Time, err error) {
+	err = withRelisting(func() error {
+		chain, _ := c.Chain(c.Head())
+		if len(chain) == 0 {
+			return nil
+		}
+		captured, err = local.CaptureTime(ctx, chain[len(chain)-1], t.fetch)
+		if _, isReplaced := errors.AsType[gapError](err); isReplaced {
+			l, listErr := t.listDir(ctx, catalog.Epoch{})
+			c = l.Catalog
+			return cmp.Or(listErr, err)
+		}
+		return err
+	})
+	if _, isCorrupt := errors.AsType[*local.CorruptError](err); isCorrupt || errors.Is(err, ErrCorrupt) {
+		err = nil
+	}
+	return captured.UTC(), err
 }
 
 func (s *Store) listIndex(ctx context.Context, visit func(name string)) error {
@@ -147,63 +206,6 @@ func (s *Store) CheckTenant(ctx context.Context, key string) error {
 		return t.noDataError()
 	}
 	return err
-}
-
-// StoredVersion is a version that [Store.Export] can write.
-type StoredVersion struct {
-	Version Version `json:"version"`
-	// Time is as in [Exported].
-	Time  time.Time `json:"time"`
-	Stray bool      `json:"stray"`
-}
-
-// Versions returns a tenant's history, oldest first, followed by the last version of each series of strays. It reads
-// only the beginning of each file, so an export can still find one corrupt. If the current version lacks a file, it
-// returns the others with [ErrCorrupt].
-func (s *Store) Versions(ctx context.Context, floors Floors, key string) (versions []StoredVersion, err error) {
-	ctx = objects.WithRetryLimit(ctx, DefaultTimeout)
-	t := s.tenant(key)
-	err = withRelisting(func() error {
-		l, err := t.list(ctx, floors.byKey[key])
-		if err != nil {
-			return err
-		}
-		if l.Head().IsZero() && len(l.Strays()) == 0 {
-			return t.noDataError()
-		}
-		versions, err = t.readTimes(ctx, l.Catalog)
-		if _, missing := l.Chain(l.Head()); err == nil && missing != nil {
-			return gapError{missing}
-		}
-		return err
-	})
-	return versions, err
-}
-
-func (t tenant) readTimes(ctx context.Context, c catalog.Catalog) ([]StoredVersion, error) {
-	files := c.History()
-	inHistory := len(files)
-	for _, v := range slices.Backward(c.Strays()) {
-		if chain, err := c.Chain(v); err == nil {
-			files = append(files, chain[len(chain)-1])
-		}
-	}
-
-	versions := make([]StoredVersion, len(files))
-	reads, ctx := errgroup.WithContext(ctx)
-	reads.SetLimit(32)
-	for i, f := range files {
-		reads.Go(func() error {
-			captured, err := local.CaptureTime(ctx, f, t.fetch)
-			if _, corrupt := errors.AsType[*local.CorruptError](err); corrupt {
-				return nil
-			}
-			versions[i] = StoredVersion{Version: f.Version, Time: captured.UTC(), Stray: i >= inHistory}
-			return err
-		})
-	}
-	err := reads.Wait()
-	return slices.DeleteFunc(versions, func(v StoredVersion) bool { return v.Version.IsZero() }), err
 }
 
 func (t tenant) noDataError() error {

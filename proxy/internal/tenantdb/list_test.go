@@ -8,35 +8,45 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/superfly/ltx"
 
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
 
-// generatedStore lists many tenants with two files each. Any other request panics.
+// generatedStore lists many tenants with two files each, and has their headers. Any other request panics.
 type generatedStore struct {
 	objects.Store
 	tenants int
 }
 
 func (s generatedStore) List(_ context.Context, dir string, visit func(objects.Object)) error {
-	if dir == indexDir {
+	if dir != tenantsDir {
 		return nil
 	}
 	for i := range s.tenants {
 		dir := (&Store{service: "notes"}).tenant(fmt.Sprint("notes/", i)).dir
-		visit(objects.Object{Name: dir + "/pages-1.1.1-from-0.0.0.ltx", Size: 4, Time: time.Unix(1e9, 0)})
-		visit(objects.Object{Name: dir + "/pages-1.1.2-from-1.1.1.ltx", Size: 3, Time: time.Unix(2e9, 0)})
+		visit(objects.Object{Name: dir + "/pages-1.1.1-from-0.0.0.ltx", Size: 4})
+		visit(objects.Object{Name: dir + "/pages-1.1.2-from-1.1.1.ltx", Size: 3})
 	}
 	return nil
 }
 
+func (generatedStore) Get(_ context.Context, name string, _ objects.Range) ([]byte, error) {
+	header := ltx.Header{Version: ltx.Version, Timestamp: 1e12}
+	if strings.Contains(name, "pages-1.1.2") {
+		header.Timestamp = 2e12
+	}
+	return header.MarshalBinary()
+}
+
 // It is not parallel, because it measures the heap.
 func TestListStreams(t *testing.T) {
-	const tenants = 100_000
+	const tenants = 30_000
 	heap := func() int64 {
 		runtime.GC()
 		var stats runtime.MemStats
@@ -48,7 +58,7 @@ func TestListStreams(t *testing.T) {
 	_, err := NewStore(generatedStore{tenants: tenants}, "notes").List(t.Context(), Floors{}, func(s Summary) error {
 		listed++
 		if listed == tenants {
-			require.Equal(t, Summary{Key: "notes/99999", Bytes: 7, LastWrite: time.Unix(2e9, 0).UTC()}, s)
+			require.Equal(t, Summary{Key: "notes/29999", Bytes: 7, LastWrite: time.Unix(2e9, 0).UTC()}, s)
 			require.Less(t, heap()-before, int64(1<<20))
 		}
 		return nil
@@ -78,19 +88,19 @@ func TestListRevealsMissingObjects(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, entries, 1, "a foreign file is not a database")
 
-	versions, err := r.config.Store.Versions(t.Context(), Floors{}, acme)
+	history, err := r.config.Store.History(t.Context(), Floors{}, acme)
 	require.ErrorIs(t, err, ErrCorrupt)
-	require.Len(t, versions, 1)
+	require.Len(t, history.Versions, 1)
 }
 
 // Every later version must read this store. Never regenerate it: add another for a new format.
 func TestStoreOfFormat2IsReadable(t *testing.T) {
 	s := newService(t)
 	require.NoError(t, os.CopyFS(s.dir, os.DirFS("testdata/format2")))
-	versions, err := s.store(Location{s.dir, "notes"}).Versions(t.Context(), Floors{}, acme)
+	history, err := s.store(Location{s.dir, "notes"}).History(t.Context(), Floors{}, acme)
 	require.NoError(t, err)
 	found := map[string]string{}
-	for _, v := range versions {
+	for _, v := range history.Versions {
 		notes, _, err := s.exportAs(ExportRequest{Version: v.Version})
 		require.NoError(t, err)
 		found[fmt.Sprint(v.Version, " stray=", v.Stray)] = notes

@@ -11,13 +11,22 @@ type Metrics struct {
 	waits, restores                 prometheus.Histogram
 	uploadFailures, restoreFailures prometheus.Counter
 	unused                          prometheus.Counter
+	droppedHistory                  *prometheus.CounterVec
 }
 
 // NewMetrics registers the metrics with r, unless r is nil.
 func NewMetrics(r prometheus.Registerer) *Metrics {
 	factory := promauto.With(r)
 	seconds := []float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60, 300}
+	droppedHistory := factory.NewCounterVec(prometheus.CounterOpts{
+		Name: "leasenode_proxy_sqlite_history_dropped_total",
+		Help: "Times that earlier versions of a database were given up before their retention had ended.",
+	}, []string{"reason"})
+	for _, reason := range []string{droppedForLimit, droppedForSpace, droppedForDamage, droppedForError} {
+		droppedHistory.WithLabelValues(reason)
+	}
 	return &Metrics{
+		droppedHistory: droppedHistory,
 		databases: factory.NewGauge(prometheus.GaugeOpts{
 			Name: "leasenode_proxy_sqlite_databases",
 			Help: "Databases that are open.",

@@ -17,6 +17,7 @@ import (
 const (
 	indexDir   = "index"
 	tenantsDir = "tenants"
+	historyDir = "history"
 
 	erasureSuffix = "-erased"
 )
@@ -35,14 +36,16 @@ func (s *Store) tenant(key string) tenant {
 	return tenant{s, key, fmt.Sprintf("%s/t-%s-%.8x", tenantsDir, name, sha256.Sum256([]byte(name)))}
 }
 
-// tenantOf returns the tenant in whose directory an object is.
+// tenantOf returns the tenant in whose directory an object is, either in tenantsDir or in historyDir.
 func (s *Store) tenantOf(object string) (t tenant, ok bool) {
-	dir, _, _ := strings.Cut(strings.TrimPrefix(object, tenantsDir+"/t-"), "/")
+	root, rest, _ := strings.Cut(object, "/t-")
+	dir, _, _ := strings.Cut(rest, "/")
 	t = s.tenant(s.service + "/" + dir[:max(0, strings.LastIndexByte(dir, '-'))])
-	return t, t.has(object)
+	return t, (root == tenantsDir || root == historyDir) && strings.HasPrefix(object, t.dirIn(root)+"/")
 }
 
-func (t tenant) has(object string) bool { return strings.HasPrefix(object, t.dir+"/") }
+// dirIn returns the tenant's directory in tenantsDir or historyDir.
+func (t tenant) dirIn(root string) string { return root + t.dir[len(tenantsDir):] }
 
 func (t tenant) indexName() string {
 	return fmt.Sprintf("%s/%x", indexDir, sha256.Sum256([]byte(strings.TrimPrefix(t.key, t.store.service+"/"))))
@@ -59,11 +62,7 @@ func (t tenant) markerName(m catalog.Marker) string {
 
 // parseFile is the inverse of [tenant.fileName].
 func (t tenant) parseFile(name string) (f catalog.File, ok bool) {
-	version, base, _ := strings.Cut(strings.TrimPrefix(name, t.dir+"/pages-"), "-from-")
-	f.Version, _ = catalog.ParseVersion(version)
-	f.Base, _ = catalog.ParseVersion(strings.TrimSuffix(base, ".ltx"))
-	leadsForward := f.Base.TXID < f.Version.TXID && !f.Base.Epoch.After(f.Version.Epoch)
-	return f, leadsForward && name == t.fileName(f)
+	return local.ParseFileName(strings.TrimPrefix(name, t.dir+"/"))
 }
 
 // parseMarker is the inverse of [tenant.markerName].

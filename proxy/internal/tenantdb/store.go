@@ -48,6 +48,7 @@ type Location struct {
 type Store struct {
 	objects   *watchedStore
 	remote    objects.Remote // nil for a directory
+	volume    objects.Volume // nil for a bucket
 	host      string         // the name of this one
 	service   string
 	downloads *semaphore.Weighted
@@ -73,10 +74,12 @@ func OpenStore(ctx context.Context, at Location) (*Store, error) {
 func NewStore(o objects.Store, service string) *Store {
 	watched := &watchedStore{Store: o, pending: map[*time.Time]struct{}{}}
 	remote, _ := o.(objects.Remote)
+	volume, _ := o.(objects.Volume)
 	host, _ := os.Hostname()              // without one, a loopback address counts like any other
 	host = strings.ToValidUTF8(host, "?") // or JSON would change it
 	return &Store{
-		objects: watched, remote: remote, host: host, service: service, downloads: semaphore.NewWeighted(maxDownloadBytes),
+		objects: watched, remote: remote, volume: volume, host: host, service: service,
+		downloads: semaphore.NewWeighted(maxDownloadBytes),
 	}
 }
 
@@ -84,6 +87,18 @@ func NewStore(o objects.Store, service string) *Store {
 func (s *Store) Close() { s.objects.Close() }
 
 func (s *Store) location() string { return s.objects.Location() }
+
+// freeShare returns which part of the store's volume is free. That is 1 if it has no known limit.
+func (s *Store) freeShare(ctx context.Context) float64 {
+	if s.volume == nil {
+		return 1
+	}
+	space, err := s.volume.Space(ctx)
+	if err != nil || space.Total == 0 {
+		return 1
+	}
+	return float64(space.Free) / float64(space.Total)
+}
 
 func (s *Store) putBytes(ctx context.Context, name string, content []byte) error {
 	return s.objects.Put(ctx, name, io.NewSectionReader(bytes.NewReader(content), 0, int64(len(content))))

@@ -7,6 +7,8 @@
 //
 // A "stray" is a file that is not known to be an ancestor of the head. Either it has arrived after the next owner had
 // restored the database, or it was absent at that time. No owner restores or deletes it.
+//
+// archive.go defines the terms for earlier versions.
 package catalog
 
 import (
@@ -16,7 +18,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 )
 
 // Epoch identifies an owner. The generation rises when the store passes to a cluster whose epochs may be lower.
@@ -74,8 +75,6 @@ func (v Version) MarshalText() ([]byte, error) { return []byte(v.String()), nil 
 type File struct {
 	Base, Version Version
 	Size          int64
-	// Time is when the file was stored. The head does not depend on it.
-	Time time.Time
 }
 
 // IsSnapshot reports whether the file has all pages of the database.
@@ -174,6 +173,18 @@ func (s steps) chain(v Version) (chain []File, err error) {
 	}
 	slices.Reverse(chain)
 	return chain, err
+}
+
+// chains returns the files that restore some versions, each once. It leaves out the versions that cannot be restored.
+func (s steps) chains(versions ...Version) (files []File) {
+	seen := map[Version]bool{}
+	for _, v := range versions {
+		for ; s[v].restorable && !seen[v]; v = s[v].Base {
+			seen[v] = true
+			files = append(files, s[v].File)
+		}
+	}
+	return files
 }
 
 // restorable returns the last file of each complete chain, oldest first.

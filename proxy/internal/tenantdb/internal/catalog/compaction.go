@@ -37,12 +37,11 @@ type Owner struct {
 	Epoch         Epoch
 	DatabaseBytes int64
 	NeedsSpare    bool
-	Now           time.Time
+	SnapshotAge   time.Duration // since its last upload
 }
 
 func (o Owner) wantsSnapshot(chain []File, inherited int) bool {
-	age := o.Now.Sub(chain[0].Time)
-	isOld := age > maxSnapshotAge || (o.NeedsSpare && age > maxAgeWithoutSpare)
+	isOld := o.SnapshotAge > maxSnapshotAge || (o.NeedsSpare && o.SnapshotAge > maxAgeWithoutSpare)
 	// After large writes, or if the database has shrunk, the chain can be much larger than the database.
 	return isOld || inherited > maxInherited || Bytes(chain) > 2*o.DatabaseBytes+negligibleBytes
 }

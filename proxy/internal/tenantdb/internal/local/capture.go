@@ -9,7 +9,6 @@ import (
 	"maps"
 	"os"
 	"slices"
-	"time"
 
 	"github.com/superfly/ltx"
 
@@ -46,17 +45,28 @@ func (c *Copy) Capture(ctx context.Context) (f catalog.File, found bool, err err
 		if err := c.capture(ctx); err != nil || len(c.pending) == 0 {
 			return err
 		}
-		if err := c.mergePending(ctx, 0); err != nil { // [Copy.Checkpoint] captures too
-			return err
-		}
-		f, found = c.pending[0], true
-		c.pending = nil
-		return nil
+		f, err = c.takePending(ctx) // [Copy.Checkpoint] captures too
+		found = err == nil
+		return err
 	})
 	return f, found, err
 }
 
-// maxPending limits the files that mergePending opens.
+// takePending makes one file of those that are pending. It has one transaction ID, however many captures it took, so a
+// history in which an ID is absent lacks an upload.
+func (c *Copy) takePending(ctx context.Context) (f catalog.File, err error) {
+	inputs := c.pending
+	f, c.pending = inputs[0], nil
+	if c.version.TXID == f.Base.TXID+1 {
+		return f, nil
+	}
+	c.version.TXID = f.Base.TXID + 1
+	f, err = c.MergeAs(ctx, Merging{Inputs: inputs, Base: f.Base, Version: c.version})
+	c.RemoveFiles(slices.DeleteFunc(inputs, f.Same))
+	return f, err
+}
+
+// maxPending limits the files that a merge of the pending ones opens.
 const maxPending = 64
 
 // limitPending merges pending files if there are too many. It leaves out each of the oldest that is larger than the rest
@@ -69,15 +79,7 @@ func (c *Copy) limitPending(ctx context.Context) error {
 	for first < maxPending/2 && c.pending[first].Size > catalog.Bytes(c.pending[first+1:]) {
 		first++
 	}
-	return c.mergePending(ctx, first)
-}
-
-// mergePending merges the pending files from the index first on.
-func (c *Copy) mergePending(ctx context.Context, first int) error {
 	inputs := c.pending[first:]
-	if len(inputs) == 1 {
-		return nil
-	}
 	merged, err := c.Merge(ctx, inputs)
 	if err != nil {
 		return err
@@ -286,7 +288,7 @@ func (c *Copy) writeFile(ctx context.Context, source pageSource) (catalog.File, 
 		MaxTXID:   ltx.TXID(f.Version.TXID),
 		PageSize:  uint32(source.state.pageSize()),
 		Commit:    source.state.pages(), // LTX's name for the size of the database
-		Timestamp: time.Now().UnixMilli(),
+		Timestamp: c.now().UnixMilli(),
 	})
 	if err != nil {
 		return f, err

@@ -43,6 +43,7 @@ const beginRead = "BEGIN; PRAGMA schema_version"
 type Copy struct {
 	Dir
 	epoch                   catalog.Epoch
+	now                     func() time.Time
 	database, index         *os.File               // db.sqlite and db.sqlite-shm, for using them without SQLite
 	files                   map[string]os.FileInfo // the three files as they were attached, by path
 	resetBytes, maxWALBytes int64
@@ -72,10 +73,10 @@ type Copy struct {
 }
 
 // NewCopy returns the copy that an epoch has restored to dir. It takes over dir and origin, which is zero for a new
-// database.
-func NewCopy(dir Dir, epoch catalog.Epoch, origin Restored) *Copy {
+// database. now gives the files their times.
+func NewCopy(dir Dir, epoch catalog.Epoch, origin Restored, now func() time.Time) *Copy {
 	return &Copy{
-		Dir: dir, epoch: epoch, version: origin.Version, resetBytes: resetBytes, maxWALBytes: maxWALBytes,
+		Dir: dir, epoch: epoch, now: now, version: origin.Version, resetBytes: resetBytes, maxWALBytes: maxWALBytes,
 		files: map[string]os.FileInfo{}, reader: connect(dir.Path()), capturing: make(chan struct{}, 1),
 		file: verifiedFile{checksums: origin.checksums},
 	}

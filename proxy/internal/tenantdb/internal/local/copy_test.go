@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -27,7 +28,7 @@ func newDir(t *testing.T) Dir {
 func openNew(t *testing.T) *Copy { return attachNew(t, newDir(t)) }
 
 func attachNew(t *testing.T, dir Dir) *Copy {
-	c := NewCopy(dir, catalog.Epoch{Generation: 1, Lease: 1}, Restored{})
+	c := NewCopy(dir, catalog.Epoch{Generation: 1, Lease: 1}, Restored{}, time.Now)
 	_, err := c.Attach(t.Context())
 	require.NoError(t, err)
 	return c

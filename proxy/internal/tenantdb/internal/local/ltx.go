@@ -1,14 +1,14 @@
 package local
 
 import (
-	"bufio"
+	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
@@ -29,6 +29,9 @@ type CorruptError struct {
 	cause error
 }
 
+// Corrupt returns the error for a file that cannot be used.
+func Corrupt(f catalog.File, cause error) error { return &CorruptError{f, cause} }
+
 func (e *CorruptError) Error() string {
 	return fmt.Sprintf("%s is corrupt: %v", FileName(e.File), e.cause)
 }
@@ -38,6 +41,15 @@ const filePrefix = "pages-"
 // FileName returns the name of a file, both in the store and in a [Dir].
 func FileName(f catalog.File) string {
 	return fmt.Sprintf("%s%v-from-%v.ltx", filePrefix, f.Version, f.Base)
+}
+
+// ParseFileName is the inverse of [FileName].
+func ParseFileName(name string) (f catalog.File, ok bool) {
+	version, base, _ := strings.Cut(strings.TrimPrefix(name, filePrefix), "-from-")
+	f.Version, _ = catalog.ParseVersion(version)
+	f.Base, _ = catalog.ParseVersion(strings.TrimSuffix(base, ".ltx"))
+	leadsForward := f.Base.TXID < f.Version.TXID && !f.Base.Epoch.After(f.Version.Epoch)
+	return f, leadsForward && name == FileName(f)
 }
 
 // FilePath returns where a file is after [Dir.Restore], [Copy.Capture] or [Dir.Merge].
@@ -52,10 +64,13 @@ func (d Dir) RemoveFiles(files []catalog.File) {
 
 // keepOnly deletes the directory's other LTX files.
 func (d Dir) keepOnly(files []catalog.File) error {
+	isKept := map[string]bool{}
+	for _, f := range files {
+		isKept[FileName(f)] = true
+	}
 	entries, err := os.ReadDir(string(d))
 	for _, entry := range entries {
-		isKept := slices.ContainsFunc(files, func(f catalog.File) bool { return FileName(f) == entry.Name() })
-		if strings.HasPrefix(entry.Name(), filePrefix) && !isKept {
+		if strings.HasPrefix(entry.Name(), filePrefix) && !isKept[entry.Name()] {
 			err = errors.Join(err, os.Remove(filepath.Join(string(d), entry.Name())))
 		}
 	}
@@ -72,7 +87,25 @@ func CaptureTime(ctx context.Context, f catalog.File, fetch Fetcher) (time.Time,
 		}
 		return nil
 	})
-	return time.UnixMilli(header.Timestamp), err
+	if err != nil {
+		return time.Time{}, err
+	}
+	return time.UnixMilli(header.Timestamp), nil
+}
+
+// UsedBytes returns the size of the database after a file, without its free pages. It returns 0 if the file lacks the
+// first page, which changes whenever that size does. The error is as for [CaptureTime].
+func UsedBytes(ctx context.Context, f catalog.File, fetch Fetcher) (used int64, err error) {
+	const freePagesOffset = 36 // https://sqlite.org/fileformat2.html#the_database_header
+	err = fetch(ctx, f, objects.Range{Length: min(f.Size, ltx.HeaderSize+2*ltx.MaxPageSize)}, func(beginning []byte) error {
+		r, err := readPagesOf(f, bytes.NewReader(beginning))
+		if err == nil && r.number == 1 {
+			free := binary.BigEndian.Uint32(r.page[freePagesOffset:])
+			used = (int64(r.decoder.Header().Commit) - int64(free)) * int64(len(r.page))
+		}
+		return err
+	})
+	return used, err
 }
 
 // Read is the [Fetcher] of the directory's own files.
@@ -87,67 +120,4 @@ func (d Dir) Read(_ context.Context, f catalog.File, part objects.Range, save fu
 		return err
 	}
 	return save(data)
-}
-
-// Merge compacts consecutive files at [Dir.FilePath] into a new one there.
-func (d Dir) Merge(ctx context.Context, files []catalog.File) (catalog.File, error) {
-	merged := catalog.File{Base: files[0].Base, Version: files[len(files)-1].Version}
-	turns := beginTurns(ctx)
-	defer turns.end()
-	var inputs []io.Reader
-	for _, f := range files {
-		input, err := os.Open(d.FilePath(f))
-		if err != nil {
-			return merged, err
-		}
-		defer input.Close()
-		inputs = append(inputs, bufio.NewReader(turnReader{input, turns}))
-	}
-
-	output, err := os.Create(d.FilePath(merged))
-	if err != nil {
-		return merged, err
-	}
-	defer output.Close()
-
-	unbind := context.AfterFunc(ctx, func() { _ = output.Close() }) // the compactor ignores its context
-	defer unbind()
-	if err := compact(ctx, output, inputs); err != nil {
-		return merged, errors.Join(err, os.Remove(output.Name()))
-	}
-	merged.Size, err = output.Seek(0, io.SeekCurrent)
-	return merged, err
-}
-
-// OpenVerified opens a file at [Dir.FilePath], after it has verified its checksum.
-func (d Dir) OpenVerified(ctx context.Context, f catalog.File) (*os.File, error) {
-	file, err := os.Open(d.FilePath(f))
-	if err != nil {
-		return nil, err
-	}
-	turns := beginTurns(ctx)
-	defer turns.end()
-	if err := compact(ctx, io.Discard, []io.Reader{bufio.NewReader(turnReader{file, turns})}); err != nil {
-		return nil, errors.Join(fmt.Errorf("verify %s: %w", file.Name(), err), file.Close())
-	}
-	return file, nil
-}
-
-// compact writes one LTX file with the latest version of each page in the inputs.
-func compact(ctx context.Context, output io.Writer, inputs []io.Reader) (err error) {
-	defer func() {
-		if cause := recover(); cause != nil { // the decoder panics on some truncated files
-			err = fmt.Errorf("a local file is corrupt: %v", cause)
-		}
-	}()
-	buffer := bufio.NewWriterSize(output, 64<<10)
-	compactor, err := ltx.NewCompactor(buffer, inputs)
-	if err != nil {
-		return err
-	}
-	compactor.HeaderFlags = headerFlags
-	if err := compactor.Compact(ctx); err != nil {
-		return err
-	}
-	return buffer.Flush()
 }

@@ -166,7 +166,7 @@ func (d Dir) Check(ctx context.Context) error {
 
 // Snapshot converts the database that was loaded to one file, whose epoch is zero.
 func (d Dir) Snapshot(ctx context.Context) (catalog.File, error) {
-	c := NewCopy(d, catalog.Epoch{}, Restored{})
+	c := NewCopy(d, catalog.Epoch{}, Restored{}, time.Now)
 	defer c.disconnect()
 	if _, err := c.Attach(ctx); err != nil {
 		return catalog.File{}, err
