@@ -91,6 +91,21 @@ func TestHistoryPastItsLimitIsCloseToAnyTime(t *testing.T) {
 	}
 }
 
+// Each large upload ends a segment, whose base is a whole copy of the database.
+func TestSmallLogsDoNotKeepManyLargeBases(t *testing.T) {
+	w := newWriter(twoDays)
+	w.limits.Bytes = 64 << 20
+	w.move(t)
+	for range 280 {
+		for _, size := range []int64{databaseBytes, 8 << 10} {
+			w.now = w.now.Add(5 * time.Minute)
+			w.writeBytes(size)
+		}
+	}
+	require.Less(t, catalog.Bytes(w.Files), int64(70*databaseBytes))
+	require.LessOrEqual(t, w.measure(t).worst, 0.25)
+}
+
 func TestBurstDisplacesOnlyItsOwnHistory(t *testing.T) {
 	w := newWriter(twoDays)
 	w.limits.Bytes = 64 << 20

@@ -17,6 +17,9 @@ const (
 	// maxCopies is how many times the size of its database a tenant's directory may take, besides what its logs leave
 	// of [Limits].Bytes.
 	maxCopies = 4
+	// usualLogged is how many segments have logs at most, unless some have ended early, as at each large upload. That
+	// many keep them even if their bases exceed maxCopies.
+	usualLogged = segmentsPerRetention + segmentsPerBytes
 	// maxError overrides the limits on bare segments: one stays if an export would otherwise be too early by more than
 	// that part of its age. That takes up to about 70.
 	maxError = 0.25
@@ -143,29 +146,36 @@ func (t *trimming) cheapest(cost func(i int) (float64, bool)) int {
 	return best
 }
 
-// dropLogs gives up the logs that cover the least time for their age and size. So a burst of writes, or a release that
-// keeps crashing, displaces itself, and not the history before it. The newest segment, which is still growing, goes last.
+// logged returns how many segments have logs.
+func (t *trimming) logged() (count int) {
+	for _, s := range t.segments {
+		if !s.isBare() {
+			count++
+		}
+	}
+	return count
+}
+
 func (t *trimming) dropLogs() {
-	for {
-		logged, bytes := 0, int64(0)
-		for _, s := range t.segments {
-			if !s.isBare() {
-				logged, bytes = logged+1, bytes+Archive(s).Bytes()
-			}
-		}
-		if logged <= maxLogged && bytes <= t.Bytes {
-			return
-		}
-		i := t.cheapest(func(i int) (float64, bool) {
-			s := t.segments[i]
-			isSpared := i == len(t.segments)-1 && logged > 1
-			return t.errorOf(s.began(), s.ended()) / float64(1+Archive(s).Bytes()), !s.isBare() && !isSpared
-		})
-		if t.segments[i][0].Kind == Base {
-			t.segments[i] = t.segments[i][:1]
-		} else {
-			t.segments = slices.Delete(t.segments, i, i+1)
-		}
+	for t.logged() > maxLogged || t.entries().Bytes() > t.Bytes {
+		t.dropCheapestLogs()
+	}
+}
+
+// dropCheapestLogs gives up the logs that cover the least time for their age and size. So a burst of writes, or a release
+// that keeps crashing, displaces itself, and not the history before it. The newest segment, which is still growing, goes
+// last.
+func (t *trimming) dropCheapestLogs() {
+	logged := t.logged()
+	i := t.cheapest(func(i int) (float64, bool) {
+		s := t.segments[i]
+		isSpared := i == len(t.segments)-1 && logged > 1
+		return t.errorOf(s.began(), s.ended()) / float64(1+Archive(s).Bytes()), !s.isBare() && !isSpared
+	})
+	if t.segments[i][0].Kind == Base {
+		t.segments[i] = t.segments[i][:1]
+	} else {
+		t.segments = slices.Delete(t.segments, i, i+1)
 	}
 }
 
@@ -179,19 +189,17 @@ func (t *trimming) dropBases(c Catalog, origins []Version) {
 		databaseBytes = max(databaseBytes, f.Size)
 	}
 	maxBytes := t.Bytes - t.entries().Bytes() + maxCopies*databaseBytes
-	fits := func() bool {
-		bare, kept := 0, slices.Clone(origins)
+	hasRoom := !t.NoLogs && t.Bytes > 0
+	for {
+		kept := slices.Clone(origins)
 		for _, s := range t.segments {
 			kept = append(kept, s[0].Version)
-			if s.isBare() {
-				bare++
-			}
 		}
-		hasRoom := !t.NoLogs && t.Bytes > 0
-		files := steps.chains(kept...)
-		return hasRoom && (bare <= maxBare || len(files) <= maxFiles) && Bytes(files) <= maxBytes
-	}
-	for !fits() {
+		files, logged := steps.chains(kept...), t.logged()
+		isTooLarge := Bytes(files) > maxBytes
+		if hasRoom && !isTooLarge && (len(t.segments)-logged <= maxBare || len(files) <= maxFiles) {
+			return
+		}
 		i := t.cheapest(func(i int) (float64, bool) {
 			if i == 0 || i == len(t.segments)-1 || !t.segments[i].isBare() {
 				return 0, false
@@ -199,9 +207,13 @@ func (t *trimming) dropBases(c Catalog, origins []Version) {
 			cost := t.errorOf(t.segments[i-1].ended(), t.segments[i+1].began())
 			return cost, cost <= maxError
 		})
-		if i < 0 {
+		switch {
+		case i >= 0:
+			t.segments = slices.Delete(t.segments, i, i+1)
+		case isTooLarge && logged > usualLogged: // a small log can hold on to a whole copy of the database
+			t.dropCheapestLogs()
+		default:
 			return
 		}
-		t.segments = slices.Delete(t.segments, i, i+1)
 	}
 }
