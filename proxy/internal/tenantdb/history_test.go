@@ -336,6 +336,20 @@ func TestTenantWithoutAnArchiveStaysSmallAndKeepsItsOrigins(t *testing.T) {
 	})
 }
 
+func TestFailingArchiveDelaysNoMerge(t *testing.T) {
+	skipIfShort(t)
+	chronicleTest(t, func(c *chronicle) {
+		o := c.grown(c.replica((&brokenArchive{fails: func() bool { return true }}).install))
+		for range 300 {
+			o.write("x")
+			time.Sleep(time.Millisecond)
+		}
+		o.mu.Lock()
+		defer o.mu.Unlock()
+		require.Less(c.t, len(o.chain), 48)
+	})
+}
+
 // Each run rewrites the database, and there are no logs.
 func TestFixedKeyKeepsItsLongRunThroughOwnersAndTheCleanup(t *testing.T) {
 	skipIfShort(t)
