@@ -151,6 +151,10 @@ func (c *collector) archiveAndDelete(ctx context.Context, l listing) (deleted li
 		if err := a.update(ctx); err != nil {
 			return listing{}, err
 		}
+		// A sketch without a listing knows no bases, and may have waited out the outage that has failed the listing.
+		if !c.listed && c.listArchive(ctx) == nil {
+			return c.collectIfDue(ctx, l)
+		}
 		c.noteDropped(droppedForError, "error", archiveErr)
 	}
 	for _, err := range a.damage {

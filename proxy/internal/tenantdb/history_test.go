@@ -350,6 +350,31 @@ func TestFailingArchiveDelaysNoMerge(t *testing.T) {
 	})
 }
 
+// Until the archive is listed, the files of its bases look like overdue garbage.
+func TestFailedListingOfTheArchiveCostsNoBase(t *testing.T) {
+	skipIfShort(t)
+	chronicleTest(t, func(c *chronicle) {
+		var failures atomic.Int64
+		archive := &brokenArchive{fails: func() bool { return failures.Add(-1) >= 0 }}
+		r := c.replica(archive.install, func(c *Config) { c.HistoryBytes = 1 << 20 })
+		o := c.grown(r)
+		c.write(o, 70)
+		o.exec("DROP TABLE large; CREATE TABLE large AS SELECT randomblob(1 << 20)")
+		c.write(o, 5)
+		o.exec("DROP TABLE large; VACUUM")
+		c.write(o, 5).stop()
+		require.NoError(c.t, r.cleanUp(c.t.Context()))
+		require.Empty(c.t, c.inexact(9))
+
+		time.Sleep(10 * time.Minute)
+		failures.Store(1)
+		c.write(r.start(acme), 1)
+		time.Sleep(time.Minute)
+		require.Less(c.t, failures.Load(), int64(1))
+		require.Empty(c.t, c.inexact(9))
+	})
+}
+
 // Each run rewrites the database, and there are no logs.
 func TestFixedKeyKeepsItsLongRunThroughOwnersAndTheCleanup(t *testing.T) {
 	skipIfShort(t)
