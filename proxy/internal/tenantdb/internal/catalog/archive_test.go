@@ -286,6 +286,19 @@ func TestUploadsShowWhatIsMissing(t *testing.T) {
 	}
 }
 
+// Its PUT seemed to fail, and the next attempt continued the segment instead. So the base has lost its files.
+func TestLateBaseDoesNotSplitASegment(t *testing.T) {
+	w := newWriter(twoDays)
+	w.run(t, 600, 30*time.Second)
+	log := slices.DeleteFunc(slices.Clone(w.archive), func(e catalog.Entry) bool { return e.Kind != catalog.Log })[1]
+	require.False(t, w.keeps(log.From))
+	w.archive = w.archive.With(catalog.Entry{Kind: catalog.Base, Version: log.From, Began: log.Began, Ended: log.Began.Add(30 * time.Second)})
+	w.now = log.Began.Add(twoDays + 2*time.Minute)
+	w.collect()
+	require.Greater(t, w.measure(t).exact, allExact)
+	require.False(t, w.dropped)
+}
+
 func TestLogThatFollowsALostEntryBeginsASegment(t *testing.T) {
 	for _, lost := range [][]catalog.Kind{nil, {catalog.Base}, {catalog.Log}, {catalog.Summary}, {catalog.Log, catalog.Summary}} {
 		w := newWriter(twoDays)

@@ -45,6 +45,7 @@ func (a Archive) Trim(c Catalog, now time.Time, l Limits) (kept Archive, dropped
 	}
 	segments, origins := a.split()
 	t := trimming{Limits: l, now: now, segments: segments}
+	t.rejoin(c)
 	t.expire()
 	origins = t.retained(origins)
 	unexpired := len(t.entries())
@@ -85,6 +86,20 @@ func (s segment) ended() time.Time {
 }
 
 func (s segment) isBare() bool { return len(s) == 1 && s[0].Kind == Base }
+
+// rejoin gives up the bases that have arrived late, in the middle of a segment. Their files are gone, so the logs after
+// them must not outlast those before them.
+func (t *trimming) rejoin(c Catalog) {
+	steps := c.steps()
+	for i := 1; i < len(t.segments); i++ {
+		previous, s := t.segments[i-1], t.segments[i]
+		isLate := !s.isBare() && !steps[s[0].Version].restorable && steps[previous[0].Version].restorable
+		if isLate && s.ended().Sub(previous.began()) <= t.Retention/segmentsPerRetention {
+			t.segments = slices.Replace(t.segments, i-1, i+1, slices.Concat(previous, s[1:]))
+			i--
+		}
+	}
+}
 
 // hasExpired reports whether a version with those times is past the retention. If the clock of its own upload was
 // ahead, only its replacement counts.
