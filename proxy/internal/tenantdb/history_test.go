@@ -244,6 +244,18 @@ func TestDamagedUploadLeavesAGapInTheHistory(t *testing.T) {
 	}
 }
 
+func TestCorruptTimeOfTheNextUploadMakesAnExportInexact(t *testing.T) {
+	chronicleTest(t, func(c *chronicle) {
+		c.write(c.grown(c.replica()), 3).stop()
+		paths, _ := c.files(pages + "1.1.4-")
+		content, err := os.ReadFile(paths[0])
+		require.NoError(c.t, err)
+		content[35] ^= 2 // 99 days later
+		require.NoError(c.t, os.WriteFile(paths[0], content, 0o600))
+		require.Equal(c.t, []string{strings.TrimPrefix(paths[0], c.dir+"/")}, c.check(3).Corrupt)
+	})
+}
+
 // fakeVolume has that many percent free.
 type fakeVolume struct{ free atomic.Uint64 }
 

@@ -26,6 +26,7 @@ type past struct {
 	files    catalog.Catalog
 	unopened catalog.Archive // its logs
 	timeline *catalog.Timeline
+	unlogged []catalog.Upload // whose times are from headers that no checksum has confirmed
 	// corruption names the objects that have turned out to be corrupt, and cause is the error of the first.
 	corruption []string
 	cause      error
@@ -42,7 +43,7 @@ func (r *restorer) readPast(ctx context.Context, c catalog.Catalog) (*past, erro
 		return nil, err
 	}
 	p := &past{restorer: r, files: c, unopened: l.entries, timeline: catalog.NewTimeline(c.Head(), uploads, l.entries)}
-	p.files.Files = slices.Clone(c.Files)
+	p.files.Files, p.unlogged = slices.Clone(c.Files), uploads
 	r.archived = map[catalog.File]string{}
 	for _, e := range l.entries {
 		if e.Kind == catalog.Summary && !slices.ContainsFunc(c.Files, e.File().Same) {
@@ -173,6 +174,8 @@ func (p *past) restoreAt(ctx context.Context, at time.Time) (chain []catalog.Fil
 		precision.ClocksDisagree = ambiguous
 		if period := p.timeline.PeriodOf(u.Version); !period.Includes(at) {
 			precision.IncompleteSince = period.Until.UTC()
+		} else if err == nil && p.endsWithCorruptFile(ctx, u.Version, period) {
+			precision.IncompleteSince = period.From.UTC()
 		}
 		precision.Exact = precision == Precision{}
 		return chain, precision, err
@@ -188,4 +191,18 @@ func (p *past) restoreAt(ctx context.Context, at time.Time) (chain []catalog.Fil
 		err = gapError{err}
 	}
 	return nil, precision, err
+}
+
+// endsWithCorruptFile reports whether the period of v has its end from a corrupt file, so that it may have ended sooner.
+// It trusts a file that is too large to download for that alone.
+func (p *past) endsWithCorruptFile(ctx context.Context, v catalog.Version, period Period) bool {
+	i := slices.IndexFunc(p.unlogged, func(u catalog.Upload) bool { return u.Previous == v && u.Time.Equal(period.Until) })
+	if i < 0 || p.unlogged[i].Size > catalog.MaxLogBytes {
+		return false
+	}
+	corrupt, isCorrupt := errors.AsType[*local.CorruptError](p.dir.Download(ctx, p.unlogged[i].File, p.fetch))
+	if isCorrupt {
+		p.exclude(corrupt)
+	}
+	return isCorrupt
 }
