@@ -129,9 +129,11 @@ func (a *archiver) stage(ctx context.Context, dir local.Dir, uploads []catalog.U
 		isLocal := a.nearby != "" && os.Link(a.nearby.FilePath(u.File), dir.FilePath(u.File)) == nil
 		reads.Go(func() (err error) {
 			fetch := dir.Read
+			mayLog := i > 0 && a.limits.MayLog(u)
 			switch {
-			case isLocal:
-			case i > 0 && a.limits.MayLog(u):
+			case isLocal && (!mayLog || dir.VerifyFile(ctx, u.File) == nil):
+			case mayLog:
+				dir.RemoveFiles([]catalog.File{u.File}) // a corrupt link
 				err = dir.Download(ctx, u.File, a.fetch)
 			default:
 				fetch = a.fetch

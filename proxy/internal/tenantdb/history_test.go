@@ -256,6 +256,21 @@ func TestCorruptTimeOfTheNextUploadMakesAnExportInexact(t *testing.T) {
 	})
 }
 
+func TestCorruptLocalUploadIsLoggedFromTheStore(t *testing.T) {
+	skipIfShort(t)
+	chronicleTest(t, func(c *chronicle) {
+		o := c.write(c.grown(c.replica()), 70)
+		path := o.copy.FilePath(catalog.File{Base: c.moments[5].version, Version: c.moments[6].version})
+		content, err := os.ReadFile(path)
+		require.NoError(c.t, err)
+		content[len(content)/2] ^= 1
+		require.NoError(c.t, os.WriteFile(path, content, 0o600))
+		c.write(o, 100)
+		require.NotEmpty(c.t, c.archived("log-"))
+		require.True(c.t, c.check(10).Exact)
+	})
+}
+
 // fakeVolume has that many percent free.
 type fakeVolume struct{ free atomic.Uint64 }
 
