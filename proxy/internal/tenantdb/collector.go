@@ -1,6 +1,7 @@
 package tenantdb
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"slices"
@@ -95,10 +96,12 @@ func (c *collector) collectIfDue(ctx context.Context, l listing) (deleted listin
 // collect updates the archive, and deletes the garbage. Every object in l must be stored. It returns what it has deleted
 // of those, which it can also do together with an error.
 func (c *collector) collect(ctx context.Context, l listing) (deleted listing, err error) {
-	if err := c.listArchive(ctx); err != nil { // again, because it may have objects that have arrived late
-		return listing{}, err
+	listErr := c.listArchive(ctx) // again, because it may have objects that have arrived late
+	if listErr != nil && c.manager.config.Retention > 0 {
+		return listing{}, listErr
 	}
-	return c.archiveAndDelete(ctx, l)
+	deleted, err = c.archiveAndDelete(ctx, l)
+	return deleted, cmp.Or(listErr, err)
 }
 
 func (c *collector) listArchive(ctx context.Context) error {

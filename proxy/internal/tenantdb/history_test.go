@@ -433,6 +433,16 @@ func TestNoRetentionStoresNoHistory(t *testing.T) {
 	})
 }
 
+func TestCleanupWithoutRetentionNeedsNoArchive(t *testing.T) {
+	chronicleTest(t, func(c *chronicle) {
+		c.write(c.grown(c.replica()), 40).stop()
+		r := c.replica((&brokenArchive{fails: func() bool { return true }}).install, withoutHistory)
+		require.Error(c.t, r.cleanUp(c.t.Context()))
+		paths, _ := c.files(pages)
+		require.Less(c.t, len(paths), 20)
+	})
+}
+
 func TestErasureDeletesTheHistory(t *testing.T) {
 	chronicleTest(t, func(c *chronicle) {
 		r := c.withLogs()
