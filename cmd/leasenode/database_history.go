@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -68,15 +69,16 @@ func (a *app) listUploads(ctx context.Context, store *proxy.Store, req proxy.Upl
 		}
 		return strconv.FormatInt(bytes, 10)
 	}
-	var last *proxy.StoredUpload
+	listed := false
 	corrupt, err := store.Uploads(ctx, req, func(u proxy.StoredUpload) error {
-		defer func() { last = &u }()
+		defer func() { listed = true }()
 		return a.show(u, func(w io.Writer) {
-			change := "-"
-			if last == nil {
+			if !listed {
 				fmt.Fprintf(w, row, "VERSION", "WRITTEN", "UPLOAD BYTES", "USED BYTES", "CHANGE")
-			} else if last.UsedBytes > 0 && u.UsedBytes > 0 {
-				change = fmt.Sprintf("%+d", u.UsedBytes-last.UsedBytes)
+			}
+			change := "-"
+			if u.Change != nil {
+				change = fmt.Sprintf("%+d", *u.Change)
 			}
 			fmt.Fprintf(w, row, u.Version, u.Time.Format(uploadTimeLayout), cell(u.Bytes), cell(u.UsedBytes), change)
 		})
@@ -84,8 +86,10 @@ func (a *app) listUploads(ctx context.Context, store *proxy.Store, req proxy.Upl
 	for _, name := range corrupt {
 		a.notice("warning: %s is corrupt, so its uploads are not listed", name)
 	}
-	if err == nil && last == nil {
-		a.notice("the store has no upload of that time; without --since and --until, the command shows which times it has")
+	if err == nil && !listed {
+		a.notice("the store has no upload from %s to %s; a time without a zone is local; "+
+			"without --since and --until, the command shows which times the store has",
+			req.Since.UTC().Format(uploadTimeLayout), cmp.Or(req.Until, time.Now()).UTC().Format(uploadTimeLayout))
 	}
 	return err
 }

@@ -10,7 +10,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/leasenode/leasenode/internal/base/quote"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/proxy"
 )
@@ -50,7 +49,7 @@ It fails after the list if the store has lost a tenant.`,
 		}
 		hasRange := *since != "" || *until != ""
 		if hasRange && !isKey {
-			return usagef("--since and --until need one tenant, as in %s/KEY", quote.Cell(service))
+			return usagef("--since and --until need one tenant, as SERVICE/KEY")
 		}
 		store, err := proxy.OpenStore(ctx, *url, service)
 		if err != nil {

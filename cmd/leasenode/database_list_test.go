@@ -80,8 +80,8 @@ func TestDatabaseListShowsTheHistoryOfATenant(t *testing.T) {
 	}
 	require.Regexp(t, `^VERSION +WRITTEN\n(1\.\d\.1 +\S+Z\n){3}\nEXACT FROM +UNTIL\n\S+Z +now\n$`, list())
 	require.Regexp(t, `CHANGE\n1.1.1 .* 106496 +-\n1.2.1 .* 8192 +-98304\n1.3.1 .* 8192 +\+0\n$`, list("--since", "1h"))
-	require.Regexp(t, `^(\{"version":"1.\d.1","time":"\S+","upload_bytes":\d+,"used_bytes":\d+}\n){3}$`, list("--since", "1h", "-o", "json"))
-	require.Contains(t, list("--until", "1h"), "no upload of that time")
+	require.Regexp(t, `^(\{"version":"1.\d.1","time":"\S+","upload_bytes":\d+,"used_bytes":\d+(,"change_bytes":-?\d+)?}\n){3}$`, list("--since", "1h", "-o", "json"))
+	require.Contains(t, list("--until", "1h"), "no upload from")
 	require.Contains(t, list("--since", "1h", "--until", "2h"), `--until "2h" is before --since "1h"`)
 	require.Contains(t, list("--until", "noon"), `invalid --until "noon"`)
 	require.Equal(t, exitUsage, i.run("database", "list", "notes", "--sqlite", store, "--since", "1h").code)

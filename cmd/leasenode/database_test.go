@@ -13,7 +13,7 @@ func TestParseAtAcceptsTimesOfTheLog(t *testing.T) {
 	for _, zone := range []*time.Location{time.UTC, time.FixedZone("", 3600), time.FixedZone("", -(3*3600 + 1800))} {
 		want := time.Date(2030, 3, 1, 4, 5, 6, 507_000_000, zone)
 		for _, layout := range []string{hclog.TimeFormat, hclog.TimeFormatJSON} {
-			got, err := parseAt(want.Format(layout))
+			got, err := parseAt(want.Format(layout), time.Now())
 			require.NoError(t, err)
 			require.WithinDuration(t, want, got.At, 0)
 		}

@@ -93,8 +93,11 @@ func (l *archiveListing) add(t tenant, o objects.Object, floor catalog.Epoch) {
 
 func (t tenant) listArchive(ctx context.Context, floor catalog.Epoch) (l archiveListing, err error) {
 	err = t.store.objects.List(ctx, t.dirIn(historyDir), func(o objects.Object) { l.add(t, o, floor) })
+	if err != nil {
+		return l, fmt.Errorf("list the history in %s: %w", t.dirIn(historyDir), err)
+	}
 	l.entries = l.entries.With()
-	return l, err
+	return l, nil
 }
 
 // listArchives visits each tenant that has an archive, as [Store.listTenants] does.

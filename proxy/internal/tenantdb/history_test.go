@@ -483,6 +483,22 @@ func TestErasureDeletesTheHistory(t *testing.T) {
 	})
 }
 
+func TestErasureDeletesTheDatabaseEvenIfItCannotListTheHistory(t *testing.T) {
+	chronicleTest(t, func(c *chronicle) {
+		var broken atomic.Bool
+		broken.Store(true)
+		r := c.replica((&brokenArchive{fails: broken.Load}).install)
+		c.write(r.start(acme), 2).stop()
+		c.forget(acme)
+		c.await("the files are erased", func() bool {
+			paths, _ := c.files(pages)
+			return len(paths) == 0
+		})
+		broken.Store(false)
+		c.awaitNoObjects()
+	})
+}
+
 // skewedClock has a wall clock that can be set.
 type skewedClock struct {
 	lease.Clock
@@ -524,9 +540,8 @@ func TestUploadsShowABadDelete(t *testing.T) {
 			for i, u := range got {
 				require.Equal(c.t, c.moments[span[0]+i].version, u.Version)
 				require.Positive(c.t, u.Bytes)
-				if u.UsedBytes > 0 || span[0] < 400 {
-					require.Equal(c.t, u.Version.Compare(bad.version) < 0, u.UsedBytes > 1<<20, "%+v", u)
-				}
+				require.Positive(c.t, u.UsedBytes)
+				require.Equal(c.t, u.Version == bad.version, u.Change != nil && *u.Change < -1<<19, "%+v", u)
 			}
 		}
 		for _, m := range c.moments[99:102] {

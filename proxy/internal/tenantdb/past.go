@@ -42,19 +42,27 @@ func (r *restorer) readPast(ctx context.Context, c catalog.Catalog) (*past, erro
 	if err != nil {
 		return nil, err
 	}
-	p := &past{restorer: r, files: c, unopened: l.entries, timeline: catalog.NewTimeline(c.Head(), uploads, l.entries)}
-	p.files.Files, p.unlogged = slices.Clone(c.Files), uploads
-	r.archived = map[catalog.File]string{}
-	for _, e := range l.entries {
-		if e.Kind == catalog.Summary && !slices.ContainsFunc(c.Files, e.File().Same) {
-			p.files.Files = append(p.files.Files, e.File())
-			r.archived[e.File()] = r.entryName(e)
-		}
+	p := &past{
+		restorer: r, files: r.withSummaries(c, l.entries), unopened: l.entries, unlogged: uploads,
+		timeline: catalog.NewTimeline(c.Head(), uploads, l.entries),
 	}
 	for _, err := range corrupt {
 		p.exclude(err)
 	}
 	return p, nil
+}
+
+// withSummaries returns a copy of c with the summaries of an archive, and lets r fetch those.
+func (r *restorer) withSummaries(c catalog.Catalog, a catalog.Archive) catalog.Catalog {
+	all := catalog.Catalog{Files: slices.Clone(c.Files), Markers: c.Markers}
+	r.archived = map[catalog.File]string{}
+	for _, e := range a {
+		if e.Kind == catalog.Summary && !slices.ContainsFunc(c.Files, e.File().Same) {
+			all.Files = append(all.Files, e.File())
+			r.archived[e.File()] = r.entryName(e)
+		}
+	}
+	return all
 }
 
 // readTimes returns uploads with their times, except those whose header is corrupt.
@@ -149,7 +157,7 @@ func (p *past) restoreNamed(ctx context.Context, v catalog.Version) ([]catalog.F
 		case !opened && p.cause != nil:
 			return nil, fmt.Errorf("%s has no intact version %v: %w", p.key, v, p.cause)
 		case !opened:
-			return nil, fmt.Errorf("%s has no version %v", p.key, v)
+			return nil, fmt.Errorf(`%s has no version %v; "leasenode database list %[1]s --since 1h" shows the latest`, p.key, v)
 		}
 	}
 	return p.restoreVersion(ctx, v)

@@ -1,6 +1,7 @@
 package tenantdb
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"os"
@@ -94,6 +95,8 @@ type StoredUpload struct {
 	Bytes int64 `json:"upload_bytes,omitzero"`
 	// UsedBytes is the size of the database afterward, without its free pages. It is 0 if that is unknown.
 	UsedBytes int64 `json:"used_bytes,omitzero"`
+	// Change is how much the upload has added to that, or nil if that is unknown.
+	Change *int64 `json:"change_bytes,omitempty"`
 }
 
 // UploadsRequest is the argument of [Store.Uploads].
@@ -134,7 +137,9 @@ type uploadLister struct {
 	dir     local.Dir
 	visit   func(StoredUpload) error
 
-	last    StoredUpload // that it has passed
+	stored  restorer        // fetches the files
+	files   catalog.Catalog // of the directory and the archive
+	last    StoredUpload    // that it has passed
 	corrupt []string
 }
 
@@ -144,6 +149,8 @@ func (l *uploadLister) listRest(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	l.stored = restorer{tenant: l.tenant}
+	l.files = l.stored.withSummaries(c, archive)
 	unlogged, _, err := l.readTimes(ctx, c.Uploads())
 	if err != nil {
 		return err
@@ -196,8 +203,12 @@ func (l *uploadLister) pass(ctx context.Context, uploads []catalog.Upload, fetch
 		if u.Version.TXID == u.Base.TXID+1 || !u.Previous.IsZero() {
 			next.Bytes = u.Size
 		}
-		if used[i] == 0 && u.Previous == l.last.Version {
-			next.UsedBytes = l.last.UsedBytes
+		before := l.last.UsedBytes
+		if u.Previous != l.last.Version || u.Previous.IsZero() {
+			before = l.usedBytesOf(ctx, u.Previous)
+		}
+		if next.UsedBytes = cmp.Or(used[i], before); before > 0 {
+			next.Change = new(next.UsedBytes - before)
 		}
 		l.last = next
 		if !l.request.overlaps(u.Time, u.Time) {
@@ -208,4 +219,15 @@ func (l *uploadLister) pass(ctx context.Context, uploads []catalog.Upload, fetch
 		}
 	}
 	return nil
+}
+
+// usedBytesOf returns the size of a version from the last file of its chain that has it, or 0.
+func (l *uploadLister) usedBytesOf(ctx context.Context, v Version) int64 {
+	chain, _ := l.files.Chain(v)
+	for _, f := range slices.Backward(chain) {
+		if used, err := local.UsedBytes(ctx, f, l.stored.fetch); used > 0 || err != nil {
+			return used
+		}
+	}
+	return 0
 }

@@ -318,3 +318,14 @@ func TestLogThatFollowsALostEntryBeginsASegment(t *testing.T) {
 		require.True(t, w.keeps(w.uploads[0].Version), lost)
 	}
 }
+
+func TestShortcutDoesNotPassForTheOriginOfAnImport(t *testing.T) {
+	a := first(1)
+	imported := first(3)
+	c := catalog.Catalog{Files: []catalog.File{a, imported}, Markers: []catalog.Marker{marker(2, a), marker(3, after(a, 2))}}
+	for i := range uint64(520) {
+		c.Markers = append(c.Markers, marker(4+i, imported))
+	}
+	c.Markers = append(c.Markers, c.Shortcuts()...)
+	require.Zero(t, c.Uploads()[1].Previous)
+}
