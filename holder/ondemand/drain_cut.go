@@ -80,7 +80,9 @@ func (r *Replica[T]) pauseRequests(ctx context.Context) {
 
 		// A request has turned out to be long. Serve the waiting callers before the next attempt.
 		r.readmitCallers()
-		wakeup.Sleep(ctx, keystate.ShortRequest)
+		if !wakeup.Sleep(ctx, keystate.ShortRequest) {
+			return
+		}
 	}
 }
 
