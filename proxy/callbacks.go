@@ -137,15 +137,21 @@ func (inst *instance) awaitRetry(backoff time.Duration) (retired bool) {
 	return false
 }
 
-// sendCallback sends one callback for the event "start" or "stop". It returns nil for a 2xx response.
-func (inst *instance) sendCallback(event string, t *tenant, via *upstream) error {
-	r := inst.server.app.newRequest(http.MethodPost, inst.Callback)
-	if inst.server.app.protocol() == speaksGRPC {
-		r = inst.server.app.grpcRequest(inst.Callback)
+// eventRequest builds a callback or the request for an alarm.
+func (t *tenant) eventRequest(event, path string) *http.Request {
+	app := t.server.app
+	r := app.newRequest(http.MethodPost, path)
+	if app.protocol() == speaksGRPC {
+		r = app.grpcRequest(path)
 	}
 	maps.Copy(r.Header, t.header)
 	r.Header.Set(eventHeader, event)
+	return r
+}
 
+// sendCallback sends one callback for the event "start" or "stop". It returns nil for a 2xx response.
+func (inst *instance) sendCallback(event string, t *tenant, via *upstream) error {
+	r := t.eventRequest(event, inst.Callback)
 	slow := time.AfterFunc(slowCallback, func() {
 		inst.Log.Warn("key is unavailable until its callback responds", "key", inst.leaseKey(t.key), "event", event)
 	})

@@ -70,6 +70,9 @@ type Config struct {
 
 	// Callback is the application's path that gets a POST when a key starts or stops. It is optional.
 	Callback string
+	// Alarm is the application's path that gets a POST while a row of a tenant's table leasenode_alarms is due. It is
+	// optional, and needs SQLite and keys other than the fixed one.
+	Alarm string
 	// Health is the application's path that must respond to GET with a status below 400. If it is empty,
 	// any response to "OPTIONS /" counts as healthy.
 	Health string
@@ -247,9 +250,15 @@ func (c *Config) validate(rules *keys.Rules) error {
 	require(c.Upstream != c.Listen, "upstream", c.Upstream, "different from --listen")
 
 	serviceIsSegment := c.Service != "" && c.Service == url.PathEscape(c.Service)
-	validCallback := c.Callback == "" || (isPath(c.Callback) && c.Callback != "/")
+	validCallback := c.Callback == "" || (isPath(c.Callback) && keys.CanReserve(c.Callback))
 	require(serviceIsSegment && c.Service != "replicas", "service", c.Service, `one path segment other than "replicas"`)
 	require(validCallback, "callback", c.Callback, "a path such as /leasenode")
+	if c.Alarm != "" {
+		require(isPath(c.Alarm) && keys.CanReserve(c.Alarm), "alarm", c.Alarm, "a path such as /alarm")
+		require(c.Alarm != c.Callback, "alarm", c.Alarm, "different from --callback, whose handler could take an alarm for a stop")
+		require(c.SQLite != "", "alarm", c.Alarm, "omitted without --sqlite, because alarms are rows of a tenant's database")
+		require(rules.Fixed() == "", "alarm", c.Alarm, "omitted with --key main, because a leader never sleeps, and can use its own timers")
+	}
 	require(c.Health == "" || isPath(c.Health), "health", c.Health, "a path such as /healthz")
 	require(!c.leaderOnly || len(c.Keyless) == 0, "keyless", strings.Join(c.Keyless, " "),
 		"omitted, because with --key main and no --callback, only the leader runs the command")

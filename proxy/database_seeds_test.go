@@ -67,6 +67,10 @@ func (s *seededRun) run() {
 	if !s.hasPriorities() { // they would refuse every move
 		faults = append(faults, moveFaults()...)
 	}
+	if s.seed%3 != 2 && s.seed%4 != 0 { // most runs without a leader
+		s.config.Alarm = "/alarm"
+		faults = append(faults, seededFault{"notes rejected", nemesis.rejectNotes})
+	}
 	switch s.seed % 3 {
 	case 0:
 		s.config.Callback = "/hook"
@@ -312,6 +316,13 @@ func (n nemesis) partition(r *notesReplica, key string) bool {
 // rejectDeletes moves the key, because a new epoch turns the files of the last one into garbage.
 func (n nemesis) rejectDeletes(r *notesReplica, key string) bool {
 	heal := n.everywhere("delete data/"+key, reject)
+	n.partition(r, key)
+	return heal() > 0
+}
+
+// rejectNotes moves the key, because only an epoch's first change to its alarms stores a note.
+func (n nemesis) rejectNotes(r *notesReplica, key string) bool {
+	heal := n.everywhere("put alarms/"+key, pick(n.random, []storeFault{reject, loseResponse}))
 	n.partition(r, key)
 	return heal() > 0
 }

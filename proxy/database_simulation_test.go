@@ -9,12 +9,14 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/url"
 	"os"
 	"path"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -71,7 +73,16 @@ func (a *notesApp) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusInternalServerError)
 		return
 	}
+	switch r.Header.Get("Leasenode-Event") {
+	case "alarm":
+		a.ring(w, r)
+	case "start":
+		a.service.callbacks.Add(1)
+	}
 	switch style(path.Base(r.URL.Path)) {
+	case "sql":
+		statements, _ := url.QueryUnescape(r.URL.RawQuery)
+		assert.NoError(a.service, a.exec(r, statements))
 	case "grow": // like a journal of a transaction that never ends
 		_ = os.WriteFile(r.Header.Get("Leasenode-Database")+"-spill", make([]byte, 8<<20), 0o600)
 	case "fail": // without opening the database
@@ -138,8 +149,8 @@ func (a *notesApp) execute(r *http.Request) string {
 	epoch, _ := strconv.Atoi(r.Header.Get("Leasenode-Epoch"))
 	if note := r.URL.RawQuery; note != "" {
 		a.service.writtenAt.Store(note, epoch)
-		_, err := db.Exec("BEGIN; CREATE TABLE IF NOT EXISTS notes (body); INSERT INTO notes VALUES (?); COMMIT", note)
-		if err != nil {
+		statements, args := a.service.noteStatements(note)
+		if _, err := db.Exec(statements, args...); err != nil {
 			return err.Error()
 		}
 	}
@@ -158,15 +169,18 @@ func (a *notesApp) execute(r *http.Request) string {
 // notesService is a service with databases, and the history of its clients.
 type notesService struct {
 	*service
-	tempDir   string // outlasts the replicas, unlike a directory of s.T
-	objects   *memoryStore
-	clocks    *pausedClock // of the cluster and all replicas
-	writtenAt sync.Map     // the epoch of each note
+	tempDir       string // outlasts the replicas, unlike a directory of s.T
+	objects       *memoryStore
+	clocks        *pausedClock // of the cluster and all replicas
+	writtenAt     sync.Map     // the epoch of each note
+	callbacks     atomic.Int64 // for starts
+	alarmHandlers sync.Map     // see onAlarm
 
 	mu       sync.Mutex
 	replicas []*notesReplica
 	history  map[string][]noteResult // by key
 	shown    map[string]int          // the length of the longest list so far, by key
+	rings    map[string][]ring
 }
 
 // notesReplica is a replica, and its connection to the store.
@@ -188,6 +202,7 @@ func simulateNotes(t *testing.T, test func(*notesService)) {
 			objects: &memoryStore{objects: map[string]storedObject{}},
 			clocks:  &pausedClock{Clock: base.clock},
 			history: map[string][]noteResult{},
+			rings:   map[string][]ring{},
 			shown:   map[string]int{},
 		}
 		s.clock = s.clocks
@@ -322,6 +337,9 @@ func (s *notesService) checkHistory() {
 		r.loseHost()
 	}
 	last := s.start()
+	if s.config.Alarm != "" {
+		s.checkAlarms()
+	}
 	for key, results := range s.history {
 		final := last.read(key)
 		distinct := slices.Compact(slices.Sorted(slices.Values(final)))

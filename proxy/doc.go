@@ -49,6 +49,7 @@
 //	clients.go      clients that are too slow
 //	tenant.go       starting and stopping a key
 //	callbacks.go    telling the application that a key starts or stops
+//	alarms.go       --alarm; internal/alarm decides
 //	quarantine.go   keys whose start crashes the application
 //	health_check.go the application's health checks, and hangs
 //	health.go       whether the replica can serve; internal/health decides

@@ -43,7 +43,7 @@ func (m *memoryStore) list(dir string) (found []objects.Object) {
 	return found
 }
 
-// abbreviate shortens a name to KIND/KEY/..., where KIND is data or markers.
+// abbreviate shortens a name to KIND/KEY/..., where KIND is data, markers or alarms.
 func abbreviate(name string) string {
 	parts := strings.Split(name, "/")
 	if len(parts) < 2 || !strings.HasPrefix(parts[1], "t-") {
@@ -52,6 +52,8 @@ func abbreviate(name string) string {
 	kind := "data"
 	if strings.Contains(name, "/epoch-") {
 		kind = "markers"
+	} else if parts[0] == "alarms" {
+		kind = "alarms"
 	}
 	parts[0], parts[1] = kind, parts[1][len("t-"):strings.LastIndexByte(parts[1], '-')]
 	return strings.Join(parts, "/")

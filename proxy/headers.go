@@ -20,7 +20,7 @@ const (
 	epochHeader     = "Leasenode-Epoch"
 	forgottenHeader = "Leasenode-Forgotten-At-Epoch" // the application must erase state up to this epoch
 	databaseHeader  = "Leasenode-Database"
-	eventHeader     = "Leasenode-Event" // "start" or "stop", in a callback
+	eventHeader     = "Leasenode-Event" // "start" or "stop" in a callback, or "alarm"
 )
 
 // tenantHeader returns the headers of every request and callback for a key.

@@ -173,7 +173,7 @@ func execNote(n nemesis, store *tenantdb.Store, held *holder.Lease, note string)
 		return err
 	}
 	defer e.Close()
-	if err := addNote(e.Path(), note); err != nil {
+	if err := n.addNote(e.Path(), note); err != nil {
 		return err
 	}
 	_, err = e.Store(n.Context())
@@ -185,7 +185,7 @@ func importNote(n nemesis, store *tenantdb.Store, held *holder.Lease, note strin
 	if _, err := store.Export(n.Context(), tenantdb.ExportRequest{Key: held.Key(), Path: path}); err != nil {
 		return err
 	}
-	if err := addNote(path, note); err != nil {
+	if err := n.addNote(path, note); err != nil {
 		return err
 	}
 	snapshot, err := tenantdb.NewSnapshot(n.Context(), path)
@@ -196,8 +196,9 @@ func importNote(n nemesis, store *tenantdb.Store, held *holder.Lease, note strin
 	return store.Import(n.Context(), held, snapshot)
 }
 
-func addNote(path, note string) error {
+func (s *notesService) addNote(path, note string) error {
 	db, _ := sql.Open("sqlite", path+"?_pragma=synchronous(OFF)")
-	_, err := db.Exec("BEGIN; CREATE TABLE IF NOT EXISTS notes (body); INSERT INTO notes VALUES (?); COMMIT", note)
+	statements, args := s.noteStatements(note)
+	_, err := db.Exec(statements, args...)
 	return errors.Join(err, db.Close())
 }

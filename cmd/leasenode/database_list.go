@@ -18,8 +18,9 @@ func (a *app) databaseListCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "list SERVICE[/KEY]",
 		Short: "List the tenants that have a database, or the history of one",
-		Long: `List the tenants in the store, with the size of all their stored files and the time of their
-last write. With -o json, each tenant is one line.
+		Long: `List the tenants in the store, with the size of all their stored files, and the times of their
+last write and their next alarm. The latter is unknown while an owner that has changed the
+alarms is running. With -o json, each tenant is one line.
 
 For SERVICE/KEY, list the versions that are stored outside logs, and then the periods for which
 "export --at" is exact. With --since or --until, list each upload of that time instead: its
@@ -122,16 +123,22 @@ func (r floorReader) Watch(ctx context.Context, req lease.WatchRequest) iter.Seq
 
 // listTenants prints each tenant as soon as it is known, so the columns have fixed widths.
 func (a *app) listTenants(ctx context.Context, store *proxy.Store, floors proxy.Floors) error {
-	const row = "%-40s  %14v  %s\n"
+	const row = "%-40s  %14v  %-20s  %s\n"
 	if a.output.value != "json" {
-		fmt.Fprintf(a.stdout, row, "KEY", "STORED BYTES", "LAST WRITE")
+		fmt.Fprintf(a.stdout, row, "KEY", "STORED BYTES", "LAST WRITE", "NEXT ALARM")
 	}
 	absent, err := store.List(ctx, floors, func(t proxy.Summary) error {
 		lastWrite := "unknown"
 		if !t.LastWrite.IsZero() {
 			lastWrite = t.LastWrite.Format(time.RFC3339)
 		}
-		return a.show(t, func(w io.Writer) { fmt.Fprintf(w, row, t.Key, t.Bytes, lastWrite) })
+		nextAlarm := "-"
+		if t.AlarmsUnknown {
+			nextAlarm = "unknown"
+		} else if !t.NextAlarm.IsZero() {
+			nextAlarm = t.NextAlarm.Format(time.RFC3339)
+		}
+		return a.show(t, func(w io.Writer) { fmt.Fprintf(w, row, t.Key, t.Bytes, lastWrite, nextAlarm) })
 	})
 	if err == nil && len(absent) > 0 {
 		return fmt.Errorf("the list is incomplete, because the store has lost all objects of %d of its tenants, "+

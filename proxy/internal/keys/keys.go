@@ -55,7 +55,7 @@ type Rules struct {
 	cookies []string // "sid" for "Cookie: sid={secret}"
 
 	keyless  []keylessPattern
-	callback prefix // the path of --callback, which clients must not reach; nil without one
+	reserved []prefix // the paths of --callback and --alarm, which clients must not reach
 }
 
 // Fixed returns the key that every request has unless it matches --keyless, or "" if requests say which key they have.
@@ -76,8 +76,10 @@ func (rules *Rules) Find(r *http.Request) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if err := rules.checkCallback(path); err != nil {
-		return "", err
+	for _, callback := range rules.reserved {
+		if err := checkCallback(callback, path); err != nil {
+			return "", err
+		}
 	}
 
 	var found agreement
@@ -122,18 +124,15 @@ func (rules *Rules) pathKey(r *http.Request, p prefix, path []string) (string, e
 	return key, nil
 }
 
-// checkCallback rejects a path that some server could take for that of the callbacks.
-func (rules *Rules) checkCallback(path []string) error {
-	if len(rules.callback) == 0 {
-		return nil
-	}
+// checkCallback rejects a path that some server could take for one that only the proxy may call.
+func checkCallback(callback prefix, path []string) error {
 	// callback.matches below rejects every ambiguous path, such as "//a". So first let through the paths that no server
 	// could read as the callback's, because they do not even contain its first segment, ignoring case.
-	mentionsCallback := strings.Contains(fold(strings.Join(path, "/")), fold(rules.callback[0]))
+	mentionsCallback := strings.Contains(fold(strings.Join(path, "/")), fold(callback[0]))
 	if !mentionsCallback {
 		return nil
 	}
-	matches, err := rules.callback.matches(path)
+	matches, err := callback.matches(path)
 	if matches {
 		return ErrReserved
 	}

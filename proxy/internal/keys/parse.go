@@ -16,10 +16,10 @@ import (
 // fixedKey is the only key that needs no pattern. If any word were one, so would be a mistyped pattern, such as "tenant".
 const fixedKey = "main"
 
-// Config holds the values of --key, --keyless and --callback.
+// Config holds the values of --key, --keyless, --callback and --alarm.
 type Config struct {
-	Keys, Keyless []string
-	Callback      string
+	Keys, Keyless   []string
+	Callback, Alarm string
 }
 
 // Parse returns the rules for c. The error has a [*lease.InvalidError] for each invalid pattern.
@@ -28,8 +28,10 @@ func Parse(c Config) (*Rules, error) {
 	if slices.ContainsFunc(c.Keys, func(text string) bool { return strings.Contains(text, secretPlaceholder) }) {
 		rules.placeholder = secretPlaceholder
 	}
-	if u, err := url.Parse(c.Callback); err == nil && u.Path != "" {
-		rules.callback = newPrefix(u.Path)
+	for _, target := range []string{c.Callback, c.Alarm} {
+		if CanReserve(target) {
+			rules.reserved = append(rules.reserved, reservedPrefix(target))
+		}
 	}
 	var faults []error
 	for _, pattern := range c.Keys {
@@ -48,6 +50,22 @@ func Parse(c Config) (*Rules, error) {
 		}
 	}
 	return rules, errors.Join(faults...)
+}
+
+// CanReserve reports whether clients can be kept from a path, which may have a query. That needs a segment, and none that
+// a server would resolve to another path.
+func CanReserve(target string) bool {
+	p := reservedPrefix(target)
+	return len(p) > 0 && !slices.Contains(p, ".") && !slices.Contains(p, "..")
+}
+
+func reservedPrefix(target string) prefix {
+	u, err := url.ParseRequestURI(target)
+	if err != nil {
+		return nil
+	}
+	path, _, _ := strings.Cut(u.Path, "#")
+	return newPrefix(path)
 }
 
 // matchesEverything reports whether a --keyless pattern is "/" or "/{NAME...}".

@@ -39,6 +39,8 @@
 //	archiver.go       keeping the uploads among those in the tenant's archive, and trimming that
 //	archive.go        the names of an archive's objects
 //	archive_log.go    the format of its logs
+//	notes.go          the objects that say when to start a tenant for an alarm
+//	alarms.go         the alarms of an open database
 //	cache.go          keeping and prefetching stored files
 //	standby.go        prefetching the only key of a service all the time
 //	vanished.go       uploading files again that the store has lost

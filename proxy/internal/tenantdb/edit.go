@@ -67,6 +67,9 @@ func (e *Edit) restore(ctx context.Context) error {
 		return err
 	}
 	e.copy = local.NewCopy(dir, e.tenant.store.epoch(e.held.Epoch()), r.restored, e.tenant.store.bound.clock.Wall)
+	if err := e.copy.WatchAlarms(ctx); err != nil {
+		return err
+	}
 	_, err = e.copy.Attach(ctx)
 	return err
 }
@@ -94,19 +97,28 @@ func (e *Edit) Store(ctx context.Context) (changed bool, err error) {
 		return false, ErrUnused
 	}
 	f, changed, err := e.copy.Capture(ctx)
-	if !changed {
+	if err != nil {
 		return false, err
+	}
+	alarms, err := e.copy.Alarms(ctx)
+	if err != nil {
+		return false, err
+	}
+	ctx = objects.WithRetryLimit(ctx, DefaultTimeout)
+	if !changed {
+		return false, e.tenant.ensureNote(ctx, e.held, alarms)
 	}
 	origin := f.Base
 	f, err = e.compact(ctx, f)
 	if err != nil {
 		return false, err
 	}
-	ctx = objects.WithRetryLimit(ctx, DefaultTimeout)
 	if err := e.tenant.putMarker(ctx, e.tenant.marker(e.held, origin)); err != nil {
 		return false, err
 	}
-	return true, e.tenant.putOnlyFile(ctx, e.held, f, e.copy.FilePath(f))
+	return true, e.tenant.withNote(ctx, e.held, alarms, func() error {
+		return e.tenant.putOnlyFile(ctx, e.held, f, e.copy.FilePath(f))
+	})
 }
 
 // compact merges f with the files that a proxy would merge it with, during its upload or afterward.

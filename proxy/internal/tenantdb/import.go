@@ -21,6 +21,7 @@ type Snapshot struct {
 	workspace *local.Workspace
 	dir       local.Dir
 	file      catalog.File
+	alarms    Alarms
 }
 
 // NewSnapshot reads a SQLite database, which may be in use. The caller must call Close.
@@ -45,7 +46,9 @@ func (s *Snapshot) load(ctx context.Context, path string) (err error) {
 	if err := s.dir.Load(ctx, path); err != nil {
 		return err
 	}
-	s.file, err = s.dir.Snapshot(ctx)
+	if s.alarms, err = s.dir.ReadAlarms(ctx); err == nil {
+		s.file, err = s.dir.Snapshot(ctx)
+	}
 	if err != nil {
 		return fmt.Errorf("read %s: %w", path, err)
 	}
@@ -89,7 +92,7 @@ func (s *Store) Import(ctx context.Context, held *holder.Lease, snapshot *Snapsh
 		return err
 	}
 	defer snapshot.dir.RemoveFiles([]catalog.File{f})
-	return t.putOnlyFile(ctx, held, f, snapshot.dir.FilePath(f))
+	return t.withNote(ctx, held, snapshot.alarms, func() error { return t.putOnlyFile(ctx, held, f, snapshot.dir.FilePath(f)) })
 }
 
 // putOnlyFile stores the file at path as the first and last of an epoch, after the marker of its origin.

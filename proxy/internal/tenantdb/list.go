@@ -89,6 +89,10 @@ type Summary struct {
 	Bytes int64 `json:"stored_bytes"`
 	// LastWrite is the time of the current version, as in [Exported]. It is zero if that is missing or corrupt.
 	LastWrite time.Time `json:"last_write,omitzero"`
+	// NextAlarm is when it is started for an alarm, if it has no owner then.
+	NextAlarm time.Time `json:"next_alarm,omitzero"`
+	// AlarmsUnknown says that an owner has changed its alarms, and has not stopped cleanly since.
+	AlarmsUnknown bool `json:"alarms_unknown,omitzero"`
 }
 
 // List visits each tenant that has a database, until visit fails. It sends one request per tenant, and one per 1,000
@@ -109,6 +113,17 @@ func (s *Store) List(ctx context.Context, floors Floors, visit func(Summary) err
 		return nil, err
 	}
 
+	starts := map[uint64]time.Time{}
+	err = s.listNotes(ctx, func(t tenant, all notes) {
+		_, valid := all.split(floors.of(t.key))
+		if first, found := valid.first(); found {
+			starts[maphash.String(seed, t.key)] = first.At.UTC()
+		}
+	})
+	if err != nil {
+		return nil, err
+	}
+
 	var batch []undated
 	flush := func() {
 		if err := visitDated(ctx, batch, visit); err != nil {
@@ -123,8 +138,12 @@ func (s *Store) List(ctx context.Context, floors Floors, visit func(Summary) err
 		if l.Head().IsZero() || ctx.Err() != nil {
 			return
 		}
-		bytes := catalog.Bytes(l.Files) + archiveBytes[maphash.String(seed, t.key)]
-		if batch = append(batch, undated{Summary{Key: t.key, Bytes: bytes}, t, l.Catalog}); len(batch) == maxUndated {
+		hash := maphash.String(seed, t.key)
+		start, hasNote := starts[hash]
+		summary := Summary{
+			Key: t.key, Bytes: catalog.Bytes(l.Files) + archiveBytes[hash], NextAlarm: start, AlarmsUnknown: hasNote && start.IsZero(),
+		}
+		if batch = append(batch, undated{summary, t, l.Catalog}); len(batch) == maxUndated {
 			flush()
 		}
 	})

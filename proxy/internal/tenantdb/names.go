@@ -12,12 +12,13 @@ import (
 
 // This file translates between the values of package catalog and the names of objects, which docs/reference/store.md
 // specifies. An unfinished copy of a store should fail rather than pass for an older one, so the names that reveal a
-// missing object sort before it: the index before the tenants, and markers before files.
+// missing object sort before it: the notes and the index before the tenants, and markers before files.
 
 const (
 	indexDir   = "index"
 	tenantsDir = "tenants"
 	historyDir = "history"
+	alarmsDir  = "alarms"
 
 	erasureSuffix = "-erased"
 )
@@ -36,15 +37,15 @@ func (s *Store) tenant(key string) tenant {
 	return tenant{s, key, fmt.Sprintf("%s/t-%s-%.8x", tenantsDir, name, sha256.Sum256([]byte(name)))}
 }
 
-// tenantOf returns the tenant in whose directory an object is, either in tenantsDir or in historyDir.
+// tenantOf returns the tenant in whose directory an object is, under any root that has those.
 func (s *Store) tenantOf(object string) (t tenant, ok bool) {
 	root, rest, _ := strings.Cut(object, "/t-")
 	dir, _, _ := strings.Cut(rest, "/")
 	t = s.tenant(s.service + "/" + dir[:max(0, strings.LastIndexByte(dir, '-'))])
-	return t, (root == tenantsDir || root == historyDir) && strings.HasPrefix(object, t.dirIn(root)+"/")
+	return t, !strings.Contains(root, "/") && strings.HasPrefix(object, t.dirIn(root)+"/")
 }
 
-// dirIn returns the tenant's directory in tenantsDir or historyDir.
+// dirIn returns the tenant's directory in tenantsDir, historyDir or alarmsDir.
 func (t tenant) dirIn(root string) string { return root + t.dir[len(tenantsDir):] }
 
 func (t tenant) indexName() string {

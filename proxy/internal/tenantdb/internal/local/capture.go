@@ -119,6 +119,7 @@ func (c *Copy) capture(ctx context.Context) error {
 		return err
 	}
 
+	c.noteAlarmChanges(source)
 	c.captured = current
 	c.lastFrame = lastFrame
 	c.version = f.Version

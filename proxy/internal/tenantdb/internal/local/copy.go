@@ -52,6 +52,7 @@ type Copy struct {
 
 	unused       activity // before the application has read anything
 	used         atomic.Bool
+	alarmChanges alarmChanges
 	walFileBytes atomic.Int64 // when last seen
 
 	// capturing is a mutex for the next fields. Its holder may sleep, which a simulation allows only with a channel.
@@ -63,6 +64,7 @@ type Copy struct {
 	lastFrame frameHeader     // the last frame of the WAL in that state
 	version   catalog.Version // of the last LTX file, or else the one that was restored
 	pending   []catalog.File  // the files that Capture has not returned yet
+	alarms    *alarmWatch     // nil without [Copy.WatchAlarms]
 	// These limit the effort for a WAL that is too large.
 	limited   State     // after the last checkpoint of [Copy.LimitWAL]
 	limitedAt time.Time // when that ended
@@ -223,6 +225,7 @@ func (c *Copy) Close() error {
 // Invalidate is the first step of [Copy.Close], and leaves the LTX files. The caller must call free, even after an
 // error; see [holdSpace].
 func (c *Copy) Invalidate() (free func(), err error) {
+	c.stopWatchingAlarms()
 	// 1. Erase the headers. That breaks this package's own connections too, so their errors are ignored below.
 	closeFiles, err := invalidate(c.Dir)
 	// 2. Close the writer, which rolls its transaction back. This must precede step 3, which drops the writer's lock.

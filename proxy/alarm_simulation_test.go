@@ -1,0 +1,111 @@
+//go:build unix
+
+package proxy_test
+
+import (
+	"database/sql"
+	"hash/crc32"
+	"net/http"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
+)
+
+// With --alarm, the notes application sets an alarm with each note. A note such as "a@5s" says for when, and the others
+// get up to maxAlarmDelay. The handler moves the due rows to the table "rung". Every test ends by checking, before any
+// request reaches the last replica, that each stored alarm that is due has rung exactly once, and none early.
+
+const maxAlarmDelay = 20 * time.Second
+
+const alarmSchema = `CREATE TABLE IF NOT EXISTS leasenode_alarms (at, note);
+	CREATE TABLE IF NOT EXISTS armed (note); CREATE TABLE IF NOT EXISTS rung (note, at, now);`
+
+// noteStatements returns a transaction that adds a note, and its alarm if the service has those.
+func (s *notesService) noteStatements(note string) (statements string, args []any) {
+	statements = "BEGIN; CREATE TABLE IF NOT EXISTS notes (body); INSERT INTO notes VALUES (?1);"
+	if s.config.Alarm == "" {
+		return statements + "COMMIT", []any{note}
+	}
+	_, text, _ := strings.Cut(note, "@")
+	delay, err := time.ParseDuration(text)
+	if err != nil {
+		delay = time.Duration(crc32.ChecksumIEEE([]byte(note))) * time.Millisecond % maxAlarmDelay
+	}
+	statements += alarmSchema + "INSERT INTO armed VALUES (?1); INSERT INTO leasenode_alarms VALUES (?2, ?1); COMMIT"
+	return statements, []any{note, time.Now().Add(delay).UnixMilli()}
+}
+
+// ring is a call of the alarm handler.
+type ring struct {
+	at      time.Time
+	replica string
+}
+
+func (a *notesApp) ring(w http.ResponseWriter, r *http.Request) {
+	s, key := a.service, r.Header.Get("Leasenode-Key")
+	assert.Equal(s, s.config.Alarm, r.URL.Path)
+	s.mu.Lock()
+	s.rings[key] = append(s.rings[key], ring{time.Now(), a.replica.name})
+	s.mu.Unlock()
+	if handler, found := s.alarmHandlers.Load(key); found {
+		if isDone := handler.(func(*notesReplica, *http.Request) bool)(a.replica, r); isDone {
+			w.WriteHeader(http.StatusInternalServerError)
+			return
+		}
+	}
+	const due = "FROM leasenode_alarms WHERE at <= ?1 AND note NOT LIKE 'stuck%';"
+	err := a.exec(r, "BEGIN IMMEDIATE; INSERT INTO rung SELECT note, at, ?1 "+due+"DELETE "+due+"COMMIT", time.Now().UnixMilli())
+	if err != nil {
+		w.WriteHeader(http.StatusInternalServerError)
+	}
+}
+
+func (a *notesApp) exec(r *http.Request, statements string, args ...any) error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	db, _ := sql.Open("sqlite", r.Header.Get("Leasenode-Database")+"?_pragma=synchronous(OFF)")
+	defer db.Close()
+	_, err := db.Exec(statements, args...)
+	return err
+}
+
+// onAlarm makes the application call handler first, and fail if that returns true.
+func (s *notesService) onAlarm(key string, handler func(*notesReplica, *http.Request) bool) {
+	s.alarmHandlers.Store(key, handler)
+}
+
+func (s *notesService) ringsOf(key string) []ring {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.rings[key]
+}
+
+// checkAlarms follows the start of the last replica.
+func (s *notesService) checkAlarms() {
+	s.alarmHandlers.Clear()
+	dueAt := time.Now().Add(maxAlarmDelay)
+	time.Sleep(maxAlarmDelay + 3*s.config.TTL)
+	store := tenantdb.NewStore(&faultyStore{memoryStore: s.objects}, s.config.Service)
+	for key := range s.history {
+		request := tenantdb.ExportRequest{Key: s.config.Service + "/" + key, Path: filepath.Join(s.tempDir, key+".db")}
+		_, err := store.Export(s.Context(), request)
+		require.NoError(s, err)
+		db, _ := sql.Open("sqlite", request.Path)
+		defer db.Close()
+		for problem, query := range map[string]string{
+			"has not rung":   "SELECT note FROM leasenode_alarms WHERE at < ?1 AND note NOT LIKE 'stuck%'",
+			"has rung early": "SELECT note FROM rung WHERE now < at AND ?1",
+			"has rung twice": "SELECT note FROM rung WHERE ?1 GROUP BY note HAVING count(*) > 1",
+			"is lost":        "SELECT note FROM armed WHERE ?1 EXCEPT SELECT note FROM rung EXCEPT SELECT note FROM leasenode_alarms",
+		} {
+			var note string
+			err := db.QueryRow(query, dueAt.UnixMilli()).Scan(&note)
+			require.ErrorIs(s, err, sql.ErrNoRows, "the alarm %s of %s %s", note, key, problem)
+		}
+	}
+}

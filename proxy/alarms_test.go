@@ -1,0 +1,385 @@
+//go:build unix
+
+package proxy_test
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/test/testsize"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
+)
+
+// alarm_simulation_test.go has the helpers of these tests.
+
+const onTime = 500 * time.Millisecond
+
+func simulateAlarms(t *testing.T, test func(*notesService)) {
+	simulateNotes(t, func(s *notesService) {
+		s.config.Alarm, s.config.IdleTimeout, s.config.ShutdownDelay = "/alarm", 3*time.Second, 0
+		test(s)
+	})
+}
+
+// arm sets an alarm, and returns its time.
+func (r *notesReplica) arm(key, name string, delay time.Duration) time.Time {
+	r.s.Helper()
+	r.read(key)
+	at := time.Now().Add(delay)
+	result := r.do(r.s.Context(), noteRequest{key: key, style: plain, note: fmt.Sprint(name, "@", delay)})
+	require.True(r.s, result.succeeded)
+	return at
+}
+
+func (r *notesReplica) sql(key, statements string) {
+	r.s.Helper()
+	require.Equal(r.s, "200 ", r.get("/t/"+key+"/sql?"+url.QueryEscape(statements)))
+}
+
+// requireRing waits for the only call of key, which must be at most that late.
+func (s *notesService) requireRing(key string, at time.Time, late time.Duration) {
+	s.Helper()
+	time.Sleep(time.Until(at.Add(late)))
+	rings := s.ringsOf(key)
+	require.Len(s, rings, 1, key)
+	require.False(s, rings[0].at.Before(at), "%s is early", key)
+}
+
+func (s *notesService) notes() []string {
+	var names []string
+	for _, o := range s.objects.list("alarms") {
+		names = append(names, o.Name)
+	}
+	return names
+}
+
+func TestAlarmRingsOnTimeWhateverItsTenantHasDone(t *testing.T) {
+	for _, callback := range []string{"", "/hook"} {
+		simulateAlarms(t, func(s *notesService) {
+			s.config.Callback = callback
+			a, b := s.start(), s.start()
+			times := map[string]time.Time{
+				"open": a.arm("open", "a", time.Second), "idle": b.arm("idle", "a", 10*time.Second),
+				"far": a.arm("far", "a", 11*time.Minute),
+			}
+			a.arm("advanced", "a", time.Hour)
+			times["advanced"] = a.arm("advanced", "b", 12*time.Second)
+			b.arm("canceled", "a", 8*time.Second)
+			b.sql("canceled", "DELETE FROM leasenode_alarms; DELETE FROM armed")
+			for _, key := range []string{"open", "idle", "advanced"} {
+				s.requireRing(key, times[key], onTime)
+			}
+
+			times["moved"] = a.arm("moved", "a", 2*time.Second)
+			s.start()
+			a.signal()
+			b.signal()
+			s.requireRing("moved", times["moved"], onTime)
+			s.requireRing("far", times["far"], onTime)
+			time.Sleep(10 * time.Second)
+			require.Empty(s, s.ringsOf("canceled"))
+			require.Len(s, s.notes(), 1, "only that of the alarm in an hour")
+		})
+	}
+}
+
+func TestAlarmSurvivesTheLossOfItsReplica(t *testing.T) {
+	for name, end := range map[string]func(*notesReplica){
+		"host":        (*notesReplica).loseHost,
+		"application": func(r *notesReplica) { r.crash(errKilled) },
+		"shutdown":    func(r *notesReplica) { r.signal() },
+	} {
+		for victim := range 2 { // the first is the waker
+			t.Run(fmt.Sprint(name, victim), func(t *testing.T) {
+				simulateAlarms(t, func(s *notesService) {
+					s.config.NoBalance = new(true)
+					replicas := []*notesReplica{s.start(), s.start()}
+					r, times := replicas[victim], map[string]time.Time{}
+					for _, key := range []string{"idle1", "idle2", "idle3"} {
+						times[key] = r.arm(key, "a", 6*time.Second)
+					}
+					time.Sleep(4 * time.Second)
+					for _, key := range []string{"open1", "open2", "open3"} {
+						times[key] = r.arm(key, "a", 2*time.Second)
+					}
+					end(r)
+					deadline := time.Now().Add(s.config.TTL + 2*time.Second)
+					for key, at := range times {
+						s.requireRing(key, at, deadline.Sub(at))
+					}
+				})
+			})
+		}
+	}
+}
+
+// The check at the end of the simulation has a new replica, after all others were lost.
+func TestAlarmIsStoredOnlyAfterItsNote(t *testing.T) {
+	simulateAlarms(t, func(s *notesService) {
+		r := s.start()
+		r.arm("k", "a", time.Hour)
+		time.Sleep(10 * time.Second)
+		r.read("k")
+		r.objects.inject("put alarms/", reject)
+		ctx, cancel := context.WithTimeout(s.Context(), 2*time.Second)
+		defer cancel()
+		require.False(s, r.do(ctx, noteRequest{key: "k", style: plain, note: "b@5s"}).succeeded)
+	})
+}
+
+// The former owner's listing of the notes is delayed until its successor has stored one.
+func TestFormerOwnerDeletesNoNote(t *testing.T) {
+	simulateAlarms(t, func(s *notesService) {
+		former := s.start()
+		former.arm("k", "a", time.Hour)
+		listing := former.objects.hold("list alarms/k")
+		<-listing.first
+		former.store.Partition()
+		s.expireLeases()
+		s.start().arm("k", "b", 10*time.Second)
+		listing.release()
+		time.Sleep(time.Second)
+	})
+}
+
+func TestAlarmOfACommandRings(t *testing.T) {
+	for name, change := range map[string]edit{"exec": execNote, "import": importNote} {
+		t.Run(name, func(t *testing.T) {
+			simulateAlarms(t, func(s *notesService) {
+				s.start()
+				s.start().arm("k", "a", time.Hour)
+				time.Sleep(10 * time.Second)
+				at := time.Now().Add(5 * time.Second)
+				s.command("k", func(store *tenantdb.Store, held *holder.Lease) error {
+					return change(nemesis{seededRun: &seededRun{notesService: s}}, store, held, "b@5s")
+				})
+				s.writtenAt.Store("b@5s", 2)
+				s.requireRing("k", at, onTime)
+			})
+		})
+	}
+}
+
+// command runs with the lease of a tenant that is free.
+func (s *notesService) command(key string, run func(*tenantdb.Store, *holder.Lease) error) {
+	store := tenantdb.NewStore(&faultyStore{memoryStore: s.objects}, s.config.Service)
+	require.NoError(s, store.Bind(s.Context(), s.memory, s.clock))
+	h, err := holder.New(s.memory, holder.Config{TTL: time.Minute, Clock: s.clock, Logger: slog.New(slog.DiscardHandler)})
+	require.NoError(s, err)
+	defer h.Close()
+	held, err := h.Acquire(s.Context(), s.config.Service+"/"+key)
+	require.NoError(s, err)
+	require.NoError(s, run(store, held))
+	require.NoError(s, held.Release(s.Context()))
+}
+
+// The tenant is erased while the waker reads its notes. Its start callback would create it again.
+func TestAlarmNeverCreatesAnErasedTenant(t *testing.T) {
+	simulateAlarms(t, func(s *notesService) {
+		s.config.Callback = "/hook"
+		r := s.start()
+		r.arm("other", "a", 0)
+		at := r.arm("erased", "a", 20*time.Second)
+		delete(s.history, "erased")
+		time.Sleep(time.Until(at) - time.Second)
+		var once sync.Once
+		r.objects.inject("list alarms/erased", func(_ context.Context, call storeCall) error {
+			call.apply()
+			once.Do(func() {
+				s.command("erased", func(_ *tenantdb.Store, held *holder.Lease) error { return held.Forget(s.Context()) })
+			})
+			return nil
+		})
+		callbacks := s.callbacks.Load()
+		time.Sleep(30 * time.Second)
+		record, err := s.memory.Get(s.Context(), lease.GetRequest{Key: "tenants/erased"})
+		require.NoError(s, err)
+		require.Greater(s, record.Record.Epoch, record.Record.ForgottenAtEpoch, "the start has begun")
+		require.Equal(s, callbacks, s.callbacks.Load())
+		require.Empty(s, s.ringsOf("erased"))
+		require.Empty(s, s.notes())
+	})
+}
+
+func TestAlarmThatFailsIsRetriedAndDelaysNoOther(t *testing.T) {
+	simulateAlarms(t, func(s *notesService) {
+		s.config.HangTimeout = 20 * time.Second
+		r := s.start()
+		s.onAlarm("failing", func(*notesReplica, *http.Request) bool { return true })
+		r.arm("failing", "a", time.Second)
+		const hanging = 40
+		for i := range hanging {
+			s.onAlarm(fmt.Sprint("hanging", i), func(_ *notesReplica, request *http.Request) bool {
+				<-request.Context().Done()
+				return true
+			})
+			r.arm(fmt.Sprint("hanging", i), "a", 3*time.Second)
+		}
+		r.arm("stuck", "stuck", time.Second)
+		later := r.arm("stuck", "later", 100*time.Second)
+		s.requireRing("healthy", r.arm("healthy", "a", 25*time.Second), onTime)
+
+		time.Sleep(time.Until(later.Add(onTime)))
+		require.True(s, slices.ContainsFunc(s.ringsOf("stuck"), func(r ring) bool { return !r.at.Before(later) }))
+		require.Len(s, s.ringsOf("failing"), 7, "after 0, 1, 3, 7, 15, 31 and 63 s, although it stops in between")
+		require.Len(s, s.ringsOf("hanging0"), 3, "cut after 20 s, and then after 40")
+		require.Regexp(s, `an alarm has failed" key=tenants/stuck error="the handler has responded, but`, r.log.String())
+		metrics := r.get(":81/metrics")
+		require.Regexp(s, `\nleasenode_proxy_alarm_overdue_seconds (99|10\d)\.`, metrics)
+		require.Contains(s, metrics, fmt.Sprint("\nleasenode_proxy_alarm_lateness_seconds_count ", hanging+4, "\n"))
+	})
+}
+
+func TestAlarmThatCrashesTheApplicationIsQuarantined(t *testing.T) {
+	simulateAlarms(t, func(s *notesService) {
+		s.onAlarm("k", func(r *notesReplica, _ *http.Request) bool {
+			r.crash(errKilled)
+			panic(http.ErrAbortHandler)
+		})
+		s.start()
+		s.requireRing("k", s.start().arm("k", "a", time.Second), 14*time.Second)
+	})
+}
+
+func TestAlarmsThatCannotBeReadAreLoggedOnce(t *testing.T) {
+	simulateAlarms(t, func(s *notesService) {
+		s.config.IdleTimeout = time.Minute
+		r := s.start()
+		at := r.arm("k", "a", 5*time.Second)
+		r.sql("k", "INSERT INTO leasenode_alarms VALUES ('tomorrow', 'stuck')")
+		r.sql("view", "CREATE VIEW leasenode_alarms AS SELECT 1 AS at")
+		for i := range 3 {
+			time.Sleep(time.Second)
+			r.arm("k", fmt.Sprint(i), time.Hour)
+		}
+		s.requireRing("k", at, onTime)
+		require.Equal(s, 1, strings.Count(r.log.String(), `leasenode_alarms.at is 'tomorrow'`), r.log.String())
+		require.Equal(s, 1, strings.Count(r.log.String(), "not a view"))
+	})
+}
+
+func TestAlarmsYieldToRequestsAndRespectTheCapacity(t *testing.T) {
+	simulateAlarms(t, func(s *notesService) {
+		s.config.MaxKeys, s.config.IdleTimeout = 20, time.Hour
+		tenants := testsize.Pick(240, 180)
+		first := s.start()
+		midnight := time.Now().Add(time.Minute)
+		for i := range tenants {
+			first.arm(fmt.Sprint("t", i), "a", time.Until(midnight))
+		}
+		require.NoError(s, first.stop())
+		r := s.start()
+		r.read("regular")
+		r.arm("regular", "a", time.Hour)
+		epoch := r.do(s.Context(), noteRequest{key: "regular", style: plain}).epoch
+		rung := func() (n int) {
+			for i := range tenants {
+				n += len(s.ringsOf(fmt.Sprint("t", i)))
+			}
+			return n
+		}
+		for time.Sleep(time.Until(midnight) - time.Second); rung() < tenants; time.Sleep(200 * time.Millisecond) {
+			require.True(s, r.do(s.Context(), noteRequest{key: "busy", style: plain, note: fmt.Sprint(time.Now().UnixMilli(), "@1h")}).succeeded)
+			require.LessOrEqual(s, r.keys(), 22, "the capacity, and the spare places")
+			require.LessOrEqual(s, float64(rung()), 128+max(0, time.Since(midnight).Seconds())*proxy.AlarmStartsWhileBusy)
+			require.Less(s, time.Since(midnight), time.Minute)
+		}
+		require.Equal(s, epoch, r.do(s.Context(), noteRequest{key: "regular", style: plain}).epoch, "it was displaced")
+	})
+}
+
+func TestAlarmsCostNoRequestUnlessTheyChange(t *testing.T) {
+	simulateAlarms(t, func(s *notesService) {
+		r := s.start()
+		r.arm("k", "a", 0)
+		time.Sleep(10 * time.Second)
+		count := func(work func()) int {
+			heal := r.objects.inject("put alarms/", func(_ context.Context, call storeCall) error { call.apply(); return nil })
+			work()
+			time.Sleep(10 * time.Second)
+			return heal()
+		}
+		require.Zero(s, count(func() { r.sql("k", "INSERT INTO rung VALUES (zeroblob(100000), 0, 0)") }))
+		require.Equal(s, 2, count(func() {
+			for i := range 20 {
+				r.arm("k", fmt.Sprint(i), time.Hour-time.Duration(i)*time.Minute)
+			}
+		}))
+		require.Zero(s, count(func() { r.sql("k", "DELETE FROM rung WHERE at = 0") }))
+	})
+}
+
+func TestProxyWithoutAlarmsWarnsAndLeavesThemToTheNext(t *testing.T) {
+	simulateAlarms(t, func(s *notesService) {
+		first := s.start()
+		at := first.arm("k", "a", 20*time.Second)
+		time.Sleep(time.Second) // it becomes the waker
+		require.NoError(s, first.stop())
+		s.config.Alarm = ""
+		without := s.start()
+		time.Sleep(time.Until(at))
+		require.Contains(s, without.log.String(), "the store has alarms, but this proxy has no --alarm")
+		requests := without.objects.inject("list alarms", reject)
+		without.read("k")
+		without.sql("k", "DELETE FROM rung")
+		s.config.Alarm = "/alarm"
+		s.start()
+		require.Contains(s, without.log.String(), "has the table leasenode_alarms, but this proxy has no --alarm")
+		require.Empty(s, s.ringsOf("k"))
+		s.requireRing("k", time.Now(), s.config.IdleTimeout)
+		require.Zero(s, requests())
+	})
+}
+
+func TestAlarmPathIsReserved(t *testing.T) {
+	simulateAlarms(t, func(s *notesService) {
+		s.config.Keys, s.config.Keyless = []string{"/t/{key}/", "X-Tenant: {key}"}, []string{"/"}
+		r := s.start()
+		r.arm("k", "a", time.Hour)
+		for _, target := range []string{
+			"/alarm", "/alarm/", "/ALARM?x", "//alarm", "/./alarm", "/x/../alarm", "/%61larm", "/alarm;x", "/x/..%2falarm",
+			`/x\..\alarm`, "/alarm%20", "http://other/alarm",
+		} {
+			for _, header := range []string{"", "X-Tenant: k\n"} {
+				status := make([]byte, len("HTTP/1.1 404"))
+				_, err := r.send("POST " + target + " HTTP/1.1\nHost: a\nLeasenode-Event: alarm\n" + header + "\n").Read(status)
+				require.NoError(s, err)
+				require.Regexp(s, "40[04]$", string(status), target)
+			}
+		}
+		require.Empty(s, s.ringsOf("k"))
+	})
+}
+
+func TestAlarmIsRejectedWhereItCannotWork(t *testing.T) {
+	for reason, change := range map[string]func(*proxy.Config){
+		"without --sqlite":          func(c *proxy.Config) { c.SQLite = "" },
+		"with --key main":           func(c *proxy.Config) { c.Keys = []string{"main"} },
+		"different from --callback": func(c *proxy.Config) { c.Callback = c.Alarm },
+		`"alarm"`:                   func(c *proxy.Config) { c.Alarm = "alarm" },
+		`"//"`:                      func(c *proxy.Config) { c.Alarm = "//" },
+		`"/?alarm"`:                 func(c *proxy.Config) { c.Alarm = "/?alarm" },
+		`"/a/../b"`:                 func(c *proxy.Config) { c.Alarm = "/a/../b" },
+	} {
+		c := proxy.DefaultConfig()
+		c.Service, c.Listen, c.Upstream, c.Keys = "notes", "127.0.0.1:1", "127.0.0.1:2", []string{"/t/{key}/"}
+		c.SQLite, c.Alarm = t.TempDir(), "/alarm"
+		change(&c)
+		err := proxy.Run(t.Context(), nil, c)
+		require.Equal(t, lease.CodeInvalid, lease.CodeOf(err))
+		require.ErrorContains(t, err, reason)
+	}
+}
