@@ -36,6 +36,9 @@ const (
 // mixedApp makes the kinds of write that the examples do not.
 const mixedApp = "jepsen-like/internal/sqlitetest/testdata/mixed.py"
 
+// alarmsApp adds each note in the handler of an alarm.
+const alarmsApp = "jepsen-like/internal/sqlitetest/testdata/alarms.py"
+
 // leaderApp runs as one leader, on replicas with different priorities.
 const leaderApp = "jepsen-like/internal/sqlitetest/testdata/leader.py"
 
@@ -54,6 +57,7 @@ func TestSQLiteChaos(t *testing.T) {
 	applications := map[string][]string{
 		"node":   {"node", "examples/node/app.mjs"},
 		"python": {"python3", "examples/python/app.py"},
+		"alarms": {"python3", alarmsApp},
 		"mixed":  {"python3", mixedApp},
 	}
 
@@ -99,6 +103,7 @@ func TestSQLiteChaos(t *testing.T) {
 					logs := replicaLogs(t, result.dir)
 					c.add(logs)
 					require.Equal(t, exitPass, result.code, "exit code of the harness")
+					require.Equal(t, name == "alarms", strings.Contains(logs, "an alarm has rung"))
 					if name == "mixed" {
 						require.True(t, strings.Contains(logs, "has had every kind of write"), "no tenant has had every kind of write")
 					}
@@ -184,6 +189,9 @@ func (h harness) replicaCommand(tr trial, location string) []string {
 	}
 	if slices.Contains(tr.application, mixedApp) { // only a start callback can choose the page size
 		proxy = append(proxy, "--callback", "/events")
+	}
+	if slices.Contains(tr.application, alarmsApp) {
+		proxy = append(proxy, "--alarm", "/alarm")
 	}
 	if tr.environment != "" {
 		proxy = slices.Concat(savingEnvironment(tr.environment, location), proxy)
