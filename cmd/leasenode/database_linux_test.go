@@ -192,7 +192,7 @@ func TestOutputGatePassesStoredResponsesIntact(t *testing.T) {
 }
 
 func TestProxyMetricsMatchDocumentation(t *testing.T) {
-	p := newNotesService(t).startProxy()
+	p := newNotesService(t).startProxy("--alarm", "/alarm")
 	require.Equal(t, "200 a", p.note("a"))
 	require.Contains(t, p.get(p.url+"/t/%20/"), "400") // so that the metrics include an error
 	reference, err := os.ReadFile("../../docs/reference/metrics.md")

@@ -23,9 +23,21 @@ func TestTutorialPrintsWhatItShows(t *testing.T) {
 	if testing.Short() {
 		t.Skip("needs Python and curl, and waits for a lease to expire")
 	}
+	runPage(t, "../../docs/getting-started/tutorial.md", "kill -9")
+}
+
+func TestAlarmsGuidePrintsWhatItShows(t *testing.T) {
+	if testing.Short() {
+		t.Skip("needs Python and curl, and waits for alarms")
+	}
+	runPage(t, "../../docs/guides/alarms.md", "--alarm")
+}
+
+// runPage runs a page with an app.py, whose script must have some text.
+func runPage(t *testing.T, path, text string) {
 	t.Parallel()
-	page := parseTutorial(withFreePorts(t, readText(t, "../../docs/getting-started/tutorial.md")))
-	require.Contains(t, page.script, "kill -9")
+	page := parseTutorial(withFreePorts(t, readText(t, path)))
+	require.Contains(t, page.script, text)
 	dir := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "app.py"), []byte(page.application), 0o600))
 	cluster := startDev(t, 3)

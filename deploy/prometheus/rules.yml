@@ -432,6 +432,14 @@ groups:
           summary: 'Standby {{ $labels.instance }} of {{ $labels.job }} cannot keep its copy of the database: a takeover will be slow, or fail'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxystandbyfailing
 
+      - alert: LeasenodeProxyAlarmsOverdue
+        expr: leasenode_proxy_alarm_overdue_seconds > 300
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Proxy {{ $labels.instance }} of {{ $labels.job }} has an alarm that is overdue: the delayed work of a tenant is not being done'
+          runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyalarmsoverdue
+
       - alert: LeasenodeProxyDatabasesUnused
         expr: increase(leasenode_proxy_sqlite_unused_total[15m]) > 0
         labels: {severity: warning}

@@ -881,6 +881,25 @@ tests:
               summary: 'Proxy a of notes cannot restore a database: that tenant is unavailable'
               runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyrestoresfailing
 
+  - name: LeasenodeProxyAlarmsOverdue ignores an alarm that is set for the past
+    interval: 1m
+    input_series:
+      - series: 'leasenode_proxy_alarm_overdue_seconds{job="notes",instance="a"}'
+        values: '0+60x20'
+      - series: 'leasenode_proxy_alarm_overdue_seconds{job="notes",instance="b"}'
+        values: '0x10 86400 0x9'
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: LeasenodeProxyAlarmsOverdue
+        exp_alerts: []
+      - eval_time: 11m
+        alertname: LeasenodeProxyAlarmsOverdue
+        exp_alerts:
+          - exp_labels: {severity: warning, job: notes, instance: a}
+            exp_annotations:
+              summary: 'Proxy a of notes has an alarm that is overdue: the delayed work of a tenant is not being done'
+              runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyalarmsoverdue
+
   - name: LeasenodeProxyDatabasesUnused fires for a single tenant
     interval: 1m
     input_series:
