@@ -4,6 +4,7 @@ package proxy_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net/http"
@@ -11,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -19,7 +21,9 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy"
+	"github.com/leasenode/leasenode/proxy/internal/objects"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
@@ -210,6 +214,162 @@ func TestAlarmNeverCreatesAnErasedTenant(t *testing.T) {
 		require.Greater(s, record.Record.Epoch, record.Record.ForgottenAtEpoch, "the start has begun")
 		require.Equal(s, callbacks, s.callbacks.Load())
 		require.Empty(s, s.ringsOf("erased"))
+		require.Empty(s, s.notes())
+	})
+}
+
+// The erasure evicts the epoch that the alarm has started. Another attempt would call the start callback again.
+func TestAlarmDoesNotCreateATenantThatIsErasedDuringItsStart(t *testing.T) {
+	simulateAlarms(t, func(s *notesService) {
+		s.config.Callback = "/hook"
+		r := s.start()
+		r.arm("other", "a", 0)
+		r.arm("erased", "a", 20*time.Second)
+		delete(s.history, "erased")
+		time.Sleep(10 * time.Second)
+		accepting := r.objects.hold("put markers/erased")
+		<-accepting.first
+		callbacks := s.callbacks.Load()
+		current, err := s.memory.Get(s.Context(), lease.GetRequest{Key: "tenants/erased"})
+		require.NoError(s, err)
+		evicted := current.Record
+		_, err = s.memory.Release(s.Context(), lease.ReleaseRequest{Key: evicted.Key, Owner: evicted.Owner, Epoch: evicted.Epoch})
+		require.NoError(s, err)
+		s.command("erased", func(_ *tenantdb.Store, held *holder.Lease) error {
+			time.Sleep(s.config.TTL / 2)
+			return held.Forget(s.Context())
+		})
+		accepting.release()
+		time.Sleep(30 * time.Second)
+		require.Equal(s, callbacks, s.callbacks.Load())
+		delete(s.shown, "erased")
+		require.Empty(s, r.read("erased"), "a client can still create it")
+		delete(s.history, "erased")
+	})
+}
+
+// The call waits for an upload, during which the lease ends without a timer.
+func TestAlarmIsNotSentAfterTheLeaseHasEnded(t *testing.T) {
+	simulateAlarms(t, func(s *notesService) {
+		r := s.start()
+		at := r.arm("k", "a", time.Second)
+		uploading := r.objects.hold("put data/k")
+		var writing sync.WaitGroup
+		defer writing.Wait()
+		writing.Go(func() { r.do(s.Context(), noteRequest{key: "k", style: lingering, note: "b@1h"}) })
+		time.Sleep(time.Until(at) + 10*time.Millisecond)
+		r.store.Partition()
+		s.expireLeases()
+		uploading.release()
+		time.Sleep(time.Second)
+		require.Empty(s, s.ringsOf("k"))
+	})
+}
+
+func TestAlarmRingsWhenAFenceResumes(t *testing.T) {
+	simulateAlarms(t, func(s *notesService) {
+		s.config.IdleTimeout = time.Hour
+		r := s.start()
+		r.arm("k", "a", s.config.TTL)
+		r.store.Partition()
+		time.Sleep(2 * s.config.TTL)
+		require.Empty(s, s.ringsOf("k"))
+		r.store.Heal()
+		s.requireRing("k", time.Now(), s.config.TTL)
+	})
+}
+
+func TestAlarmRingsWhenTheApplicationOfASidecarReturns(t *testing.T) {
+	simulateAlarms(t, func(s *notesService) {
+		s.sidecar, s.config.HangTimeout = true, 10*time.Second
+		r := s.start()
+		r.arm("idle", "a", 30*time.Second)
+		time.Sleep(5 * time.Second)
+		r.arm("open", "a", time.Second)
+		hang, cancel := context.WithTimeout(s.Context(), 40*time.Second)
+		defer cancel()
+		r.appFault.begin(hang, true)
+		<-hang.Done()
+		s.requireRing("idle", time.Now(), s.config.TTL)
+		require.Len(s, s.ringsOf("open"), 1)
+	})
+}
+
+func TestAlarmAfterFailedStartsIsOnTimeOnceItsTenantHasRun(t *testing.T) {
+	simulateAlarms(t, func(s *notesService) {
+		r := s.start()
+		r.arm("k", "a", 10*time.Second)
+		time.Sleep(8 * time.Second)
+		heal := r.objects.inject("list alarms/k", func(context.Context, storeCall) error { return objects.Permanent(errors.New("denied")) })
+		time.Sleep(70 * time.Second)
+		heal()
+		at := r.arm("k", "b", 10*time.Second)
+		time.Sleep(time.Until(at) + onTime)
+		rings := s.ringsOf("k")
+		require.WithinRange(s, rings[len(rings)-1].at, at, time.Now())
+	})
+}
+
+// restrictedCluster has a quota, and lets a store be adopted while no tenant has an owner.
+type restrictedCluster struct {
+	*leasetest.Memory
+	rejected atomic.Value // a key
+}
+
+func (c *restrictedCluster) Acquire(ctx context.Context, r lease.AcquireRequest) (lease.Result, error) {
+	if r.Key == c.rejected.Load() {
+		return lease.Result{}, &lease.ExhaustedError{Resource: "keys", Limit: 1, Key: r.Key}
+	}
+	return c.Memory.Acquire(ctx, r)
+}
+
+func (*restrictedCluster) Evict(context.Context, lease.EvictRequest) (lease.Result, error) {
+	return lease.Result{}, errors.ErrUnsupported
+}
+
+func (*restrictedCluster) Retire(context.Context, lease.RetireRequest) ([]lease.Outcome, error) {
+	return nil, errors.ErrUnsupported
+}
+
+func TestAlarmRingsDespiteAQuota(t *testing.T) {
+	simulateAlarms(t, func(s *notesService) {
+		first := s.start()
+		at := first.arm("k", "a", 20*time.Second)
+		first.arm("rejected", "a", 30*time.Second)
+		require.NoError(s, first.stop())
+
+		cluster := &restrictedCluster{Memory: s.memory}
+		cluster.rejected.Store(tenantdb.WakerKey(s.config.Service))
+		r := &notesReplica{service: s, objects: &faultyStore{memoryStore: s.objects}}
+		s.application, s.databaseStore = &notesApp{service: s, replica: r}, r.objects
+		r.replica = s.service.launch(1, leasetest.NewFaulty(cluster))
+		s.replicas = append(s.replicas, r)
+		s.requireRing("k", at, onTime)
+
+		cluster.rejected.Store("tenants/rejected")
+		time.Sleep(20 * time.Second)
+		require.Equal(s, 4, strings.Count(r.log.String(), "cannot start a tenant for its alarm yet"), "after 0, 1, 3 and 7 s")
+		cluster.rejected.Store("")
+		s.requireRing("rejected", time.Now(), 5*time.Second+onTime)
+	})
+}
+
+func TestAlarmRingsAfterAnotherClusterHasAdoptedTheStore(t *testing.T) {
+	simulateAlarms(t, func(s *notesService) {
+		former := s.start()
+		times := map[string]time.Time{"idle": former.arm("idle", "a", 2*time.Minute)}
+		time.Sleep(10 * time.Second)
+		times["open"] = former.arm("open", "a", 2*time.Minute)
+		former.loseHost()
+
+		s.memory = leasetest.NewMemory(s.clock)
+		store := tenantdb.NewStore(&faultyStore{memoryStore: s.objects}, s.config.Service)
+		_, err := store.Adopt(s.Context(), &restrictedCluster{Memory: s.memory}, func(tenantdb.Adoption) error { return nil })
+		require.NoError(s, err)
+		s.start()
+		s.requireRing("idle", times["idle"], onTime)
+		s.requireRing("open", times["open"], onTime)
+		time.Sleep(10 * time.Second)
 		require.Empty(s, s.notes())
 	})
 }

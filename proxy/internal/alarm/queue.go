@@ -46,7 +46,8 @@ type Reminder struct {
 	Calls *Calls
 }
 
-// Remind adds a tenant, or advances its check. It does not shorten the backoff after a start that has failed.
+// Remind adds a tenant, or advances its check. The backoff after a start that has failed ends early only if the tenant has
+// run since, which a reminder with Calls shows.
 func (q *Queue) Remind(r Reminder, now time.Time) {
 	due := earliest(r.At, r.Due)
 	e := q.byKey[r.Key]
@@ -62,7 +63,7 @@ func (q *Queue) Remind(r Reminder, now time.Time) {
 		heap.Push(&q.waiting, e)
 	}
 	if r.Calls != nil {
-		e.calls = *r.Calls
+		e.calls, e.failures = *r.Calls, 0
 	}
 	if e.isParked {
 		e.isParked, e.at, e.due = false, r.At, due

@@ -7,12 +7,15 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/testsize"
+	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/local"
 )
@@ -62,6 +65,10 @@ func TestAlarmsAreLimitedToTheEarliest(t *testing.T) {
 	times := o.alarms().Times
 	require.Len(t, times, local.MaxAlarms)
 	require.EqualValues(t, 2e12+1, times[0])
+
+	// A handler that does a few of them per call must not seem to fail.
+	o.exec("UPDATE leasenode_alarms SET at = 2e9 WHERE rowid > 1")
+	require.Len(t, o.alarms().Times, local.MaxAlarms+10)
 }
 
 // The table has interior and overflow pages, and moves within the file.
@@ -142,5 +149,27 @@ func TestCommandThatChangesNothingAddsAMissingNote(t *testing.T) {
 		all, err := o.tenant.listNotes(t.Context())
 		_, valid := all.split(catalog.Epoch{})
 		return err == nil && len(valid) == 0
+	})
+}
+
+// The former cluster still renews the lease, and its replica has not learned of the adoption.
+func TestOwnerInAFormerClusterDeletesNoNote(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		s := newSerialService(t)
+		resume := make(chan struct{})
+		defer close(resume)
+		stall := func(c *Config) { c.Store.objects.Store = stalledManifest{c.Store.objects.Store, resume} }
+		former := s.replica(withAlarms, stall).start(acme).write("a")
+		former.PlanStart(func(Alarms) time.Time { return time.Time{} })
+
+		s.cluster = leasetest.NewMemory(s.clock)
+		require.NoError(t, s.adopt(s.store(Location{s.dir, "notes"})))
+		o := s.replica(withAlarms).start(acme)
+		o.exec("CREATE TABLE leasenode_alarms AS SELECT 2e9 AS at")
+		o.flush()
+		_ = former.Close(t.Context())
+		all, err := o.tenant.listNotes(t.Context())
+		require.NoError(t, err)
+		require.True(t, slices.ContainsFunc(all, func(n Note) bool { return n.epoch == o.epoch() }))
 	})
 }

@@ -132,6 +132,9 @@ func (t tenant) settleNotes(ctx context.Context, held *holder.Lease, at time.Tim
 	if err := held.Renew(ctx); err != nil { // so none of them is a later owner's
 		return err
 	}
+	if err := t.store.confirmManifest(ctx); err != nil { // or that of a cluster that has adopted the store
+		return err
+	}
 	return t.store.objects.Delete(ctx, others)
 }
 

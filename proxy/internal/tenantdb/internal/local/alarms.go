@@ -20,7 +20,8 @@ import (
 // AlarmTable is the table whose column "at" has the times of the alarms.
 const AlarmTable = "leasenode_alarms"
 
-// MaxAlarms is how many of the earliest alarms are read.
+// MaxAlarms is how many of the earliest alarms are read, besides those with the same time as the last. Without those, the
+// result could stay the same while a handler deletes rows.
 const MaxAlarms = 16 << 10
 
 // alarmQuery returns the times in milliseconds, or else the values that are no times.
@@ -35,7 +36,7 @@ FROM (
 		WHEN CAST(at AS REAL) > 253402300799 THEN CAST(at AS REAL) / 1000
 		ELSE at END AS value
 	FROM main.` + AlarmTable + ` WHERE at IS NOT NULL)
-WHERE time IS %s NULL ORDER BY time LIMIT %d`
+WHERE %s ORDER BY time LIMIT %d`
 
 // Alarms is the content of [AlarmTable].
 type Alarms struct {
@@ -180,9 +181,15 @@ func (w *alarmWatch) read(ctx context.Context, db *sql.DB) error {
 
 	var time sql.NullInt64
 	var value string
-	err = scanRows(ctx, db, fmt.Sprintf(alarmQuery, "NOT", MaxAlarms), func() { w.alarms.Times = append(w.alarms.Times, time.Int64) }, &time, &value)
+	add := func() { w.alarms.Times = append(w.alarms.Times, time.Int64) }
+	err = scanRows(ctx, db, fmt.Sprintf(alarmQuery, "time IS NOT NULL", MaxAlarms), add, &time, &value)
+	if last := time.Int64; err == nil && len(w.alarms.Times) == MaxAlarms {
+		const unlimited = -1
+		w.alarms.Times = w.alarms.Times[:slices.Index(w.alarms.Times, last)]
+		err = scanRows(ctx, db, fmt.Sprintf(alarmQuery, fmt.Sprint("time = ", last), unlimited), add, &time, &value)
+	}
 	w.alarms.Times = slices.Clip(w.alarms.Times)
-	return cmp.Or(err, scanRows(ctx, db, fmt.Sprintf(alarmQuery, "", 1), func() {
+	return cmp.Or(err, scanRows(ctx, db, fmt.Sprintf(alarmQuery, "time IS NULL", 1), func() {
 		w.alarms.Problem = fmt.Errorf("%s.at is %s, but must be in Unix seconds or milliseconds, or a date such as '2027-01-15 09:30:00'",
 			AlarmTable, value)
 	}, &time, &value))
