@@ -375,8 +375,8 @@ func releaseMutants() []Mutant {
 			Rule: "the lease of a failed start expires unless its command has exited",
 			Edits: []Edit{{
 				File: "proxy/tenant.go",
-				Old:  "\t\t\tinst.closeTenant(ctx, t)",
-				New:  "\t\t\tinst.closeDatabase(ctx, t)",
+				Old:  "inst.startTentatively(ctx, l, t); err != nil {\n\t\t\tinst.closeTenant(ctx, t)",
+				New:  "inst.startTentatively(ctx, l, t); err != nil {\n\t\t\tinst.closeDatabase(ctx, t)",
 			}},
 			Test: "TestLeaderStartThatSurvivesSIGKILLLosesItsLeaseByExpiry",
 		},

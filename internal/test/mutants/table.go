@@ -26,6 +26,7 @@ func Table() []Mutant {
 		holders(),
 		databases(),
 		localCopies(),
+		alarms(),
 		servers(),
 		health(),
 		waits(),
