@@ -5,6 +5,9 @@
 // with the process ID and the epoch, and with that row's ID in [RowsHeader]. GET ?scan
 // responds with the number of complete rows instead, for which it reads the whole database.
 // POST ?rows=N&rewrite=M first gives M consecutive rows, at a random place, new content.
+//
+// POST ?arm=T sets the tenant's only alarm to the Unix millisecond T, and POST ?rows=N&move=T does so in the transaction
+// of its rows. GET ?delivered responds with the number of alarms that have taken effect, and with [LatenessHeader].
 package sqliteapp
 
 import (
@@ -61,7 +64,12 @@ type app struct {
 }
 
 func (a *app) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if path := a.pathFor(r); path != "" {
+	if path := a.pathFor(r); isAboutAlarms(r) {
+		if err := serveAlarms(w.Header(), r, path); err != nil {
+			http.Error(w, err.Error(), http.StatusInternalServerError)
+			return
+		}
+	} else if path != "" {
 		rows, err := a.execute(r, path)
 		if err != nil {
 			http.Error(w, err.Error(), http.StatusInternalServerError)
@@ -110,6 +118,9 @@ func (a *app) execute(r *http.Request, path string) (rows int64, _ error) {
 		if _, err := db.Exec(rewrite, changed, rowBytes); err != nil {
 			return 0, err
 		}
+	}
+	if at := r.URL.Query().Get("move"); at != "" {
+		return insertAndMoveAlarm(db, count, at)
 	}
 	result, err := db.Exec(insert, count, rowBytes)
 	if err != nil {

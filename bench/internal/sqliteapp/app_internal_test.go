@@ -1,10 +1,12 @@
 package sqliteapp
 
 import (
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"path/filepath"
 	"testing"
+	"time"
 )
 
 func TestAppReportsItsRows(t *testing.T) {
@@ -44,5 +46,24 @@ func TestRewriteChangesThatManyRows(t *testing.T) {
 	var changes int
 	if err := db.QueryRow(`SELECT total_changes()`).Scan(&changes); changes != 21 || err != nil {
 		t.Errorf("%d rows have changed, %v, want 20 and a new one", changes, err)
+	}
+}
+
+func TestAlarmTakesEffectOnceAndShowsAnEarlyCall(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "tenant.db")
+	inAnHour := fmt.Sprint(time.Now().Add(time.Hour).UnixMilli())
+	var a app
+	var response *httptest.ResponseRecorder
+	for _, target := range []string{"/?arm=1", "/?rows=1&move=" + inAnHour, AlarmPath, AlarmPath, "/?delivered"} {
+		request := httptest.NewRequest(http.MethodPost, target, nil)
+		request.Header.Set("Leasenode-Database", path)
+		response = httptest.NewRecorder()
+		if a.ServeHTTP(response, request); response.Code != http.StatusOK {
+			t.Fatalf("%s: %s", target, response.Body)
+		}
+	}
+	lateness, err := time.ParseDuration(response.Header().Get(LatenessHeader) + "ns")
+	if count := response.Header().Get(RowsHeader); count != "1" || err != nil || lateness.Round(time.Hour) != -time.Hour {
+		t.Errorf("%s alarms, %v late, %v, want one that is an hour early", count, lateness, err)
 	}
 }

@@ -32,7 +32,10 @@ func path(tenant int) string { return fmt.Sprintf("/tenants/%d/", tenant) }
 
 // owner identifies who served a request: the application's process ID, the epoch of the tenant's lease, and the
 // number of rows in the tenant's database. epoch is 0 without a lease, and rows is 0 without a database.
-type owner struct{ pid, epoch, rows int }
+type owner struct {
+	pid, epoch, rows int
+	lateness         time.Duration // of its alarm, only from sqliteapp
+}
 
 // get sends a short request directly to a proxy.
 func (s *service) get(ctx context.Context, proxy int, path string) (owner, error) {
@@ -62,6 +65,9 @@ func readOwner(response *http.Response, requestErr error) (o owner, err error) {
 	}
 	if rows := response.Header.Get(sqliteapp.RowsHeader); rows != "" {
 		o.rows, err = strconv.Atoi(rows)
+	}
+	if lateness := response.Header.Get(sqliteapp.LatenessHeader); lateness != "" && err == nil {
+		o.lateness, err = time.ParseDuration(lateness + "ns")
 	}
 	return o, err
 }

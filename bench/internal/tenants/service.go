@@ -33,6 +33,7 @@ const (
 	// These run sqliteapp instead of app.js.
 	withSQLite          mode = "sqlite"           // the proxy provides the databases, with --sqlite
 	withSQLiteCallbacks mode = "sqlite-callbacks" // the same, with start and stop callbacks
+	withAlarms          mode = "sqlite-alarms"    // withSQLite, and --alarm
 	withLocalFiles      mode = "local-files"      // the application opens its own databases
 	withoutState        mode = "no-state"         // there are no databases
 )

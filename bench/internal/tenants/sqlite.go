@@ -81,6 +81,20 @@ In the **deployment**, the replicas are replaced as above, while 8 callers each 
 ends when every tenant has been read. In the **crash**, one replica's application is killed, and 32 callers read its
 tenants. CPU times are those of all proxies, without their applications. The proxies have --drain-timeout 2m.`},
 
+	"alarms": {Title: "Alarms", Text: `
+The proxies have --alarm and S3, and each tenant has one alarm. Its lateness ends when the application gets the call.
+Afterward, each tenant's database must show that its alarm has taken effect once.
+
+- **Sleeping** and **open** tenants of one replica are due 50 ms apart.
+- **Host lost:** one of three replicas and its application get SIGKILL, 100 ms before all its tenants are due. The target
+  is the default TTL plus 2 s.
+- **Due together:** one replica has 10,000 sleeping tenants, or as many as --tenants says, with the same alarm.
+
+In the last two, 8 other tenants read and write in turn, about 100 times a second in total, so the alarms yield to them.
+Their requests are measured for 20 s **before** the alarms, and **during** them, until the last is done.
+
+For the CPU time of a **write**, 32 callers write to one tenant each, which has 50 tables and an alarm for the next day.`},
+
 	"herd": {Title: "Memory for transfers", Text: `
 Imported tenants **start** at the same time on one proxy with S3, as after a crash, and write one row each. On another
 proxy, new tenants then **upload** the same amount at the same time, in one transaction each.
@@ -116,7 +130,8 @@ that has given up its tenants keeps listening, because other proxies may still f
 type sqliteScale struct {
 	rounds, readRounds        int // repetitions in most phases, and in the reads phase
 	openTenants, crashTenants int // tenants in the idle phase, and in the crash phase
-	manyTenants               int
+	manyTenants, alarmTenants int
+	alarmBaseline             time.Duration // how long the alarms phase measures requests before its alarms
 	idle                      time.Duration // how long the idle phase watches the store
 	standbyMB                 int           // the larger database of the standby phase
 	wakes, deploy, herd, busy batch
@@ -129,18 +144,19 @@ type batch struct{ count, sizeMB int }
 type SQLiteSuite struct {
 	Suite
 	quick   bool
-	tenants int // in the phase "many", or 0 for the default
+	tenants int // in the phases "many" and "alarms", or 0 for the default
 	scale   sqliteScale
 }
 
 // Flags implements [suite.Suite].
 func (s *SQLiteSuite) Flags(flags *flag.FlagSet) {
 	s.only = []string{
-		"writes", "writers", "reads", "trips", "wakes", "move", "deploy", "many", "herd", "crash", "standby", "busy", "idle",
+		"writes", "writers", "reads", "trips", "wakes", "move", "deploy", "many", "alarms", "herd", "crash", "standby", "busy",
+		"idle",
 	}
 	suite.SubsetFlag(flags, "only", &s.only)
 	flags.BoolVar(&s.quick, "quick", false, "use fewer rounds, and fewer and smaller tenants")
-	flags.IntVar(&s.tenants, "tenants", 0, "the number of tenants in the phase \"many\" (default 1,000)")
+	flags.IntVar(&s.tenants, "tenants", 0, "the number of tenants in the phases \"many\" (default 1,000) and \"alarms\" (10,000)")
 }
 
 // Validate implements [suite.Suite].
@@ -149,18 +165,21 @@ func (s *SQLiteSuite) Validate() error {
 		rounds: 3, readRounds: 9, openTenants: 5000, crashTenants: perReplica, idle: 10 * time.Second,
 		wakes: batch{count: 20, sizeMB: 50}, deploy: batch{count: 30, sizeMB: 20}, herd: batch{count: 12, sizeMB: 70},
 		manyTenants: 1000, standbyMB: 1000, busy: batch{count: 10, sizeMB: 100},
+		alarmTenants: crowdTenants, alarmBaseline: 20 * time.Second,
 	}
 	if s.quick {
 		s.scale = sqliteScale{
 			rounds: 1, readRounds: 3, openTenants: 500, crashTenants: 100, idle: 2 * time.Second,
 			wakes: batch{count: 5, sizeMB: 5}, deploy: batch{count: 6, sizeMB: 2}, herd: batch{count: 4, sizeMB: 5},
 			manyTenants: 100, standbyMB: 20, busy: batch{count: 2, sizeMB: 10},
+			alarmTenants: 200, alarmBaseline: 2 * time.Second,
 		}
 	}
 	if s.tenants < 0 {
 		return fmt.Errorf("--tenants is %d, but must be positive", s.tenants)
 	}
 	s.scale.manyTenants = cmp.Or(s.tenants, s.scale.manyTenants)
+	s.scale.alarmTenants = cmp.Or(s.tenants, s.scale.alarmTenants)
 	return nil
 }
 
@@ -193,23 +212,27 @@ func (s *SQLiteSuite) Run(ctx context.Context, o suite.Options) (_ *report.Repor
 
 // runPhases runs each phase on each store. A trial that fails is reported as a missed target.
 func (s *SQLiteSuite) runPhases(ctx context.Context, stores []store) (failures error) {
+	type trials []func(*sqliteTrial, context.Context) error
 	phases := map[string]struct {
-		run    func(*sqliteTrial, context.Context) error
+		run    trials
 		onlyS3 bool // because it measures the traffic on the link, or needs its limits
 	}{
-		"writes":  {run: (*sqliteTrial).writesPhase},
-		"writers": {run: (*sqliteTrial).writersPhase},
-		"reads":   {run: (*sqliteTrial).readsPhase},
-		"trips":   {run: (*sqliteTrial).tripsPhase, onlyS3: true},
-		"wakes":   {run: (*sqliteTrial).wakesPhase, onlyS3: true},
-		"move":    {run: (*sqliteTrial).movePhase},
-		"deploy":  {run: (*sqliteTrial).deployPhase, onlyS3: true},
-		"many":    {run: (*sqliteTrial).manyPhase, onlyS3: true},
-		"herd":    {run: (*sqliteTrial).herdPhase, onlyS3: true},
-		"crash":   {run: (*sqliteTrial).crashPhase},
-		"standby": {run: (*sqliteTrial).standbyPhase, onlyS3: true},
-		"busy":    {run: (*sqliteTrial).busyPhase, onlyS3: true},
-		"idle":    {run: (*sqliteTrial).idlePhase},
+		"writes":  {run: trials{(*sqliteTrial).writesPhase}},
+		"writers": {run: trials{(*sqliteTrial).writersPhase}},
+		"reads":   {run: trials{(*sqliteTrial).readsPhase}},
+		"trips":   {run: trials{(*sqliteTrial).tripsPhase}, onlyS3: true},
+		"wakes":   {run: trials{(*sqliteTrial).wakesPhase}, onlyS3: true},
+		"move":    {run: trials{(*sqliteTrial).movePhase}},
+		"deploy":  {run: trials{(*sqliteTrial).deployPhase}, onlyS3: true},
+		"many":    {run: trials{(*sqliteTrial).manyPhase}, onlyS3: true},
+		"alarms": {onlyS3: true, run: trials{
+			(*sqliteTrial).healthyAlarms, (*sqliteTrial).lostAlarms, (*sqliteTrial).crowdAlarms, (*sqliteTrial).alarmCost,
+		}},
+		"herd":    {run: trials{(*sqliteTrial).herdPhase}, onlyS3: true},
+		"crash":   {run: trials{(*sqliteTrial).crashPhase}},
+		"standby": {run: trials{(*sqliteTrial).standbyPhase}, onlyS3: true},
+		"busy":    {run: trials{(*sqliteTrial).busyPhase}, onlyS3: true},
+		"idle":    {run: trials{(*sqliteTrial).idlePhase}},
 	}
 	for _, phase := range s.only {
 		s.results.begin(sqliteSections[phase])
@@ -219,16 +242,19 @@ func (s *SQLiteSuite) runPhases(ctx context.Context, stores []store) (failures e
 			}
 			name := store.name + ", phase " + phase
 			s.logf("%s", name)
-			store.url += "/" + phase // each trial has a new cluster, and clusters cannot share a store
-			err := s.runTrial(ctx, nil, func(t *trial, ctx context.Context) error {
-				return phases[phase].run(&sqliteTrial{trial: t, store: store, scale: s.scale}, ctx)
-			})
-			if ctx.Err() != nil {
-				return err
-			}
-			if err != nil {
-				s.results.check(store.name+", failed trials", 1, atMost(0))
-				failures = errors.Join(failures, fmt.Errorf("%s: %w", name, err))
+			for i, run := range phases[phase].run {
+				store := store
+				store.url += fmt.Sprint("/", phase, i) // each trial has a new cluster, and clusters cannot share a store
+				err := s.runTrial(ctx, nil, func(t *trial, ctx context.Context) error {
+					return run(&sqliteTrial{trial: t, store: store, scale: s.scale}, ctx)
+				})
+				if ctx.Err() != nil {
+					return err
+				}
+				if err != nil {
+					s.results.check(store.name+", failed trials", 1, atMost(0))
+					failures = errors.Join(failures, fmt.Errorf("%s: %w", name, err))
+				}
 			}
 		}
 	}

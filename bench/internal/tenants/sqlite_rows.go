@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -58,6 +59,7 @@ type query struct {
 	insert        int  // a number of rows to add
 	rewrite       int  // a number of rows to change before that
 	tables        int  // a number of tables to have before that
+	movesAlarm    bool // with the insert, to a time that never comes
 	scan          bool // reads all rows
 }
 
@@ -66,6 +68,9 @@ func (s *service) query(ctx context.Context, q query) (owner, error) {
 	switch {
 	case q.insert > 0:
 		method, url = http.MethodPost, fmt.Sprint(url, "?rows=", q.insert, "&rewrite=", q.rewrite, "&tables=", q.tables)
+		if q.movesAlarm {
+			url += fmt.Sprint("&move=", time.Now().Add(farAlarm).UnixMilli())
+		}
 	case q.scan:
 		url += "?scan"
 	}

@@ -92,6 +92,8 @@ func (t *sqliteTrial) startReplica(ctx context.Context, s *service, i int) error
 		args = append(args, "--sqlite", t.location(s))
 	case withSQLiteCallbacks:
 		args = append(args, "--sqlite", t.location(s), "--callback", sqliteapp.CallbackPath)
+	case withAlarms:
+		args = append(args, "--sqlite", t.location(s), "--alarm", sqliteapp.AlarmPath)
 	case withLocalFiles:
 		localDir = t.dir
 	}

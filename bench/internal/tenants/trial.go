@@ -9,8 +9,8 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/sut"
 )
 
-// trialTimeout is twice what the mixed phase, the longest trial, takes.
-const trialTimeout = 10 * time.Minute
+// trialTimeout is well above the 14 minutes that the longest trial, with 10,000 alarms, can take.
+const trialTimeout = 25 * time.Minute
 
 // trial runs one scenario on a new cluster.
 type trial struct {

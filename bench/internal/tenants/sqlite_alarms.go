@@ -1,0 +1,381 @@
+package tenants
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"slices"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/leasenode/leasenode/bench/internal/measure"
+	"github.com/leasenode/leasenode/bench/internal/report"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
+)
+
+// This file has the trials of the phase "alarms". None sends a request to a tenant while its alarm is pending, because
+// that would start the tenant.
+
+const (
+	healthyTenants, lostHostTenants, crowdTenants = 20, 100, 10_000
+	// healthySpacing separates the alarms of a healthy service.
+	healthySpacing = 50 * time.Millisecond
+	// defaultTTL is that of the proxy.
+	defaultTTL = 3500 * time.Millisecond
+	// These are the targets for lateness.
+	healthyLatenessMax = 500 * time.Millisecond
+	lostLatenessMax    = defaultTTL + 2*time.Second
+
+	// Each of the bystanders, which have no alarms, waits for bystanderPause between its requests. Their numbers are
+	// negative.
+	bystanders     = 8
+	bystanderPause = 60 * time.Millisecond
+
+	// pilotShare is the number of tenants in a crowd for each that is created first, to estimate how long all will take.
+	pilotShare = 25
+	// pilotMargin multiplies that estimate.
+	pilotMargin = 1.5
+	// farAlarm is beyond the end of any trial.
+	farAlarm = 24 * time.Hour
+
+	alarmsDone    = `leasenode_proxy_alarm_calls_total{result="done"}`
+	openDatabases = "leasenode_proxy_sqlite_databases"
+	pollInterval  = 250 * time.Millisecond
+)
+
+// healthyAlarms measures the lateness of alarms that are due one after another.
+func (t *sqliteTrial) healthyAlarms(ctx context.Context) error {
+	const idleTimeout = 2 * time.Second
+	s, err := t.startService(ctx, withAlarms, fmt.Sprint("--idle-timeout=", idleTimeout))
+	if err != nil {
+		return err
+	}
+	for i, c := range []struct {
+		column string
+		lead   time.Duration
+		open   float64
+	}{
+		{"sleeping", 2 * idleTimeout, 0},
+		{"open", idleTimeout / 2, healthyTenants},
+	} {
+		if err := s.awaitTotal(ctx, openDatabases, exactly(0)); err != nil {
+			return err
+		}
+		tenants, first := numbers(i*healthyTenants, healthyTenants), time.Now().Add(c.lead)
+		err := each(len(tenants), func(i int) error {
+			return s.arm(ctx, tenants[i], first.Add(time.Duration(i)*healthySpacing))
+		})
+		if err != nil {
+			return err
+		}
+		if err := t.checkOpenBefore(ctx, s, first, exactly(c.open)); err != nil {
+			return err
+		}
+		if err := s.awaitTotal(ctx, alarmsDone, atLeast(float64((i+1)*healthyTenants))); err != nil {
+			return err
+		}
+		if err := t.recordAlarms(ctx, s, c.column, tenants); err != nil {
+			return err
+		}
+		t.results.require(c.column+lastAlarm, atMost(healthyLatenessMax.Seconds()))
+	}
+	return nil
+}
+
+// lostAlarms kills a replica just before the alarms of all its tenants. It is the oldest, so it is also the one that
+// watches the store for alarms.
+func (t *sqliteTrial) lostAlarms(ctx context.Context) error {
+	const column = "host lost"
+	s, err := t.startService(ctx, withAlarms)
+	if err != nil {
+		return err
+	}
+	tenants, due := numbers(0, lostHostTenants), time.Now().Add(sessionJoinTime+3*time.Second)
+	if err := s.armAll(ctx, tenants, due); err != nil {
+		return err
+	}
+	if err := t.growTo(ctx, s, replicas); err != nil {
+		return err
+	}
+	survivors := s.without(0)
+	load, err := survivors.startBystanders(ctx)
+	if err != nil {
+		return err
+	}
+	defer load.stop()
+
+	wakeup.Sleep(ctx, time.Until(due)-100*time.Millisecond)
+	t.results.sanityCheck("seconds from the loss of the host to its alarms", time.Until(due).Seconds(), atLeast(0))
+	_ = s.victim(nil).signal(syscall.SIGKILL) // fails for processes that have already exited with their parent
+	if err := survivors.awaitTotal(ctx, alarmsDone, atLeast(lostHostTenants)); err != nil {
+		return err
+	}
+	err = t.recordAlarms(ctx, survivors, column, tenants)
+	t.results.require(column+lastAlarm, atMost(lostLatenessMax.Seconds()))
+	return err
+}
+
+// without returns a view of the service without one replica, which renumbers the others.
+func (s *service) without(i int) *service {
+	return &service{
+		trial: s.trial, mode: s.mode, client: s.client,
+		proxies:      slices.Delete(slices.Clone(s.proxies), i, i+1),
+		addrs:        slices.Delete(slices.Clone(s.addrs), i, i+1),
+		metricsAddrs: slices.Delete(slices.Clone(s.metricsAddrs), i, i+1),
+	}
+}
+
+// crowdAlarms measures how many sleeping tenants that are due together affect the requests of others. It has one
+// replica, because a proxy paces itself as if it had the machine's processors to itself.
+func (t *sqliteTrial) crowdAlarms(ctx context.Context) error {
+	const column = "due together"
+	s, err := t.startService(ctx, withAlarms, "--idle-timeout=500ms")
+	if err != nil {
+		return err
+	}
+	tenants := numbers(0, t.scale.alarmTenants)
+	due, err := t.armCrowd(ctx, s, tenants)
+	if err != nil {
+		return err
+	}
+	wakeup.Sleep(ctx, time.Until(due)-t.scale.alarmBaseline)
+	load, err := s.startBystanders(ctx)
+	if err != nil {
+		return err
+	}
+	defer load.stop()
+	t.results.sanityCheck("seconds of the baseline", time.Until(due).Seconds(), atLeast(t.scale.alarmBaseline.Seconds()/2))
+	if err := t.checkOpenBefore(ctx, s, due, exactly(bystanders)); err != nil {
+		return err
+	}
+	before := load.take()
+	if err := s.awaitTotal(ctx, alarmsDone, atLeast(float64(len(tenants)))); err != nil {
+		return err
+	}
+	during := load.take()
+	load.stop()
+	t.logf("delivered after %v; p99 from %.1f to %.1f ms", time.Since(due), before.quantile(0.99), during.quantile(0.99))
+
+	err = t.recordAlarms(ctx, s, column, tenants)
+	for _, period := range []struct {
+		name string
+		latencies
+	}{{"before", before}, {"during", during}} {
+		t.results.record(column+", p99 of other requests "+period.name+", ms", period.quantile(0.99))
+		t.results.record(column+", p99 of their reads alone "+period.name+", ms", latencies{reads: period.reads}.quantile(0.99))
+		t.results.record(column+", longest other request "+period.name+", ms", period.quantile(1))
+	}
+	const relative = column + ", p99 of other requests relative to before"
+	t.results.record(relative, during.quantile(0.99)/before.quantile(0.99))
+	if len(tenants) >= crowdTenants { // with few, it only shows the burst that the proxy allows for a lost host
+		t.results.require(relative, atMost(2))
+	}
+	t.results.check(column+", failed requests", float64(before.failed+during.failed), exactly(0))
+	return err
+}
+
+// armCrowd gives all tenants the same alarm, which leaves time for the baseline, and waits until they sleep.
+func (t *sqliteTrial) armCrowd(ctx context.Context, s *service, tenants []int) (due time.Time, _ error) {
+	pilots, began := numbers(len(tenants), max(3*callers, len(tenants)/pilotShare)), time.Now()
+	if err := s.armAll(ctx, pilots, began.Add(farAlarm)); err != nil {
+		return due, err
+	}
+	estimate := time.Since(began) * time.Duration(len(tenants)) / time.Duration(len(pilots))
+	due = time.Now().Add(time.Duration(pilotMargin*float64(estimate)) + backgroundTime + t.scale.alarmBaseline)
+	t.logf("creating %s tenants, which are due at %s", report.Count(len(tenants)), due.Format(time.TimeOnly))
+	if err := s.armAll(ctx, tenants, due); err != nil {
+		return due, err
+	}
+	err := s.awaitTotal(ctx, openDatabases, exactly(0))
+	t.logf("they are asleep")
+	return due, err
+}
+
+// alarmCost compares the CPU time of writes with and without --alarm.
+func (t *sqliteTrial) alarmCost(ctx context.Context) error {
+	for _, m := range []mode{withSQLite, withAlarms} {
+		s, err := t.startService(ctx, m)
+		if err != nil {
+			return err
+		}
+		err = each(callers, func(tenant int) error {
+			_, err := s.query(ctx, query{tenant: tenant, insert: 1, tables: manyTables})
+			return errors.Join(err, s.arm(ctx, tenant, time.Now().Add(farAlarm)))
+		})
+		if err != nil {
+			return err
+		}
+	}
+	const relative = ", CPU time relative to without --alarm"
+	rows := map[mode]string{withSQLite: ", µs of the proxy's CPU without --alarm", withAlarms: ", µs with --alarm"}
+	for _, c := range []struct {
+		column string
+		rounds int
+		write  query
+	}{
+		{"write", t.scale.readRounds, query{insert: 1}},
+		{"write that moves an alarm", t.scale.rounds, query{insert: 1, movesAlarm: true}},
+	} {
+		for range c.rounds {
+			for _, s := range t.services {
+				used, err := s.cpuPerQuery(ctx, c.write)
+				if err != nil {
+					return err
+				}
+				t.results.record(c.column+rows[s.mode], used.Seconds()*1e6)
+			}
+			with, without := t.results.last(c.column+rows[withAlarms]), t.results.last(c.column+rows[withSQLite])
+			t.results.record(c.column+relative, with/without)
+		}
+	}
+	t.results.require("write"+relative, atMost(1.1))
+	return nil
+}
+
+// cpuPerQuery sends q to one tenant per caller. It counts queries, and not time, so that each service reaches its
+// compactions in the same round.
+func (s *service) cpuPerQuery(ctx context.Context, q query) (time.Duration, error) {
+	const perTenant = 16
+	meter := meterCPU(s)
+	err := each(callers, func(tenant int) (err error) {
+		q := q
+		q.tenant = tenant
+		for i := 0; i < perTenant && err == nil; i++ {
+			_, err = s.query(ctx, q)
+		}
+		return err
+	})
+	wakeup.Sleep(ctx, pollInterval) // for the work that follows the responses
+	return meter.stop() / (callers * perTenant), err
+}
+
+// arm sets a tenant's only alarm, through the first proxy.
+func (s *service) arm(ctx context.Context, tenant int, at time.Time) error {
+	_, err := s.send(ctx, http.MethodPost, fmt.Sprint("http://", s.addrs[0], path(tenant), "?arm=", at.UnixMilli()))
+	return err
+}
+
+func (s *service) armAll(ctx context.Context, tenants []int, at time.Time) error {
+	return each(len(tenants), func(i int) error { return s.arm(ctx, tenants[i], at) })
+}
+
+// lastAlarm follows a column in the name of a figure.
+const lastAlarm = ", greatest lateness, s"
+
+// recordAlarms reads from each tenant's database what its alarm has done.
+func (t *sqliteTrial) recordAlarms(ctx context.Context, s *service, column string, tenants []int) error {
+	lateness := make([]time.Duration, len(tenants))
+	err := each(len(tenants), func(i int) error {
+		o, err := s.send(ctx, http.MethodGet, "http://"+s.addrs[0]+path(tenants[i])+"?delivered")
+		if err == nil && o.rows != 1 {
+			err = fmt.Errorf("the alarm of tenant %d has taken effect %d times, want once", tenants[i], o.rows)
+		}
+		lateness[i] = o.lateness
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	t.results.record(column+", alarms", float64(len(tenants)))
+	t.results.check(column+", least lateness, s", slices.Min(lateness).Seconds(), atLeast(0))
+	t.results.record(column+", median lateness, s", measure.Quantile(lateness, 0.5).Seconds())
+	t.results.record(column+lastAlarm, slices.Max(lateness).Seconds())
+	return nil
+}
+
+// checkOpenBefore waits until just before an alarm, and counts the open databases.
+func (t *sqliteTrial) checkOpenBefore(ctx context.Context, s *service, due time.Time, want limit) error {
+	wakeup.Sleep(ctx, time.Until(due)-100*time.Millisecond)
+	open, err := s.total(ctx, openDatabases)
+	t.results.sanityCheck("open databases before the alarms", open, want)
+	return err
+}
+
+// total returns the sum of a metric over the replicas.
+func (s *service) total(ctx context.Context, metric string) (sum float64, _ error) {
+	values, err := s.metric(ctx, metric)
+	for _, value := range values {
+		sum += value
+	}
+	return sum, err
+}
+
+func (s *service) awaitTotal(ctx context.Context, metric string, want limit) error {
+	for {
+		sum, err := s.total(ctx, metric)
+		if err != nil || want.allows(sum) {
+			return err
+		}
+		if !wakeup.Sleep(ctx, pollInterval) {
+			return fmt.Errorf("%s is %v, want %s: %w", metric, sum, want.text, ctx.Err())
+		}
+	}
+}
+
+// latencies are those of the bystanders' requests in a period.
+type latencies struct {
+	reads, writes []time.Duration
+	failed        int
+}
+
+// quantile returns milliseconds.
+func (l latencies) quantile(q float64) float64 {
+	return measure.Quantile(slices.Concat(l.reads, l.writes), q).Seconds() * 1000
+}
+
+// bystanderLoad is a steady load on tenants that have no alarms.
+type bystanderLoad struct {
+	stop func() // waits for the requests in progress, and may be repeated
+
+	mu   sync.Mutex
+	seen latencies
+}
+
+// startBystanders creates those tenants, and has each read and write in turn. The caller must call stop.
+func (s *service) startBystanders(ctx context.Context) (*bystanderLoad, error) {
+	send := func(i, rows int) error {
+		_, err := s.query(ctx, query{proxy: i % len(s.started()), tenant: -1 - i, insert: rows})
+		return err
+	}
+	if err := each(bystanders, func(i int) error { return send(i, 1) }); err != nil {
+		return nil, err
+	}
+	sending, cancel := context.WithCancel(ctx)
+	var clients sync.WaitGroup
+	l := &bystanderLoad{stop: func() { cancel(); clients.Wait() }}
+	for i := range bystanders {
+		clients.Go(func() {
+			// A random pause keeps the callers from falling into step.
+			for rows := 0; wakeup.Sleep(sending, bystanderPause/2+rand.N(bystanderPause)); rows = 1 - rows {
+				began := time.Now()
+				err := send(i, rows)
+				l.add(rows, time.Since(began), err)
+			}
+		})
+	}
+	return l, nil
+}
+
+func (l *bystanderLoad) add(rows int, took time.Duration, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	switch {
+	case err != nil:
+		l.seen.failed++
+	case rows == 0:
+		l.seen.reads = append(l.seen.reads, took)
+	default:
+		l.seen.writes = append(l.seen.writes, took)
+	}
+}
+
+// take ends a period.
+func (l *bystanderLoad) take() (seen latencies) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	seen, l.seen = l.seen, latencies{}
+	return seen
+}
