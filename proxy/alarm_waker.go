@@ -140,7 +140,7 @@ func (a *alarms) examine(ctx context.Context, inst *instance, key string) (o ala
 func (a *alarms) start(ctx context.Context, inst *instance, key string) (alarm.Outcome, error) {
 	ctx, cancel := context.WithTimeout(ctx, a.routeTimeout())
 	defer cancel()
-	a.waking.Store(key, nil)
+	a.waking.Store(key, ctx)
 	route, err := inst.replica.Claim(ctx, key)
 	if ctx.Err() == nil { // otherwise the start may still begin
 		a.waking.Delete(key)
@@ -163,8 +163,12 @@ func (a *alarms) start(ctx context.Context, inst *instance, key string) (alarm.O
 // admitWoken follows the opening of a database. It fails if a note has started a tenant that has none, as after an
 // erasure. The start callback would create it again.
 func (a *alarms) admitWoken(ctx context.Context, key string, t *tenant) error {
-	if _, isWoken := a.waking.LoadAndDelete(key); !isWoken {
+	claim, isWoken := a.waking.Load(key)
+	if !isWoken {
 		return nil
+	}
+	if claim.(context.Context).Err() != nil { // until then, it can cause another start
+		a.waking.CompareAndDelete(key, claim)
 	}
 	t.alarms.isPaid.Store(true)
 	t.database.NoteWoken()

@@ -47,7 +47,7 @@ type alarms struct {
 	reminded chan struct{} // wakes startLoop
 	isWaker  atomic.Bool
 	wasFull  atomic.Bool // a start has found no room since the waker last looked
-	waking   sync.Map    // the set of keys that are being started for a note
+	waking   sync.Map    // the keys that are being started for a note, each with the context of that claim
 
 	mu    sync.Mutex
 	queue alarm.Queue
