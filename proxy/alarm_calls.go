@@ -205,7 +205,7 @@ func (c *caller) callIfDue(route *ondemand.Route[tenant]) bool {
 
 	next := calls.Next(call.After, call.Ended)
 	if calls.Failures() > 0 {
-		c.reportFailure(calls.Failures(), status, cmp.Or(err, storeErr), next.Sub(call.Ended))
+		c.reportFailure(calls.Failures(), status, cmp.Or(err, storeErr), times.First(), max(0, next.Sub(call.Ended)))
 		return true
 	}
 	c.results.WithLabelValues(alarmDone).Inc()
@@ -253,15 +253,16 @@ func (inst *instance) awaitSuspicion() {
 	}
 }
 
-func (c *caller) reportFailure(failures, status int, err error, retryIn time.Duration) {
+func (c *caller) reportFailure(failures, status int, err error, due time.Time, retryIn time.Duration) {
 	result := alarmFailed
 	if err == nil && status/100 == 2 {
 		result = alarmStillDue
-		err = errors.New("the handler has responded, but has neither deleted nor postponed a row that is due")
+		err = errors.New("the handler has responded, but has neither deleted nor postponed a row that is due; " +
+			"check that it compares the times in the unit and the time zone in which they are stored")
 	} else if err == nil {
 		err = fmt.Errorf("POST %s: status %d", c.Alarm, status)
 	}
 	c.results.WithLabelValues(result).Inc()
 	c.Log.Warn("an alarm has failed", "key", c.leaseKey(c.tenant.key), "error", err,
-		"failures", failures, "retry_in", retryIn.Round(time.Millisecond))
+		"due", due.UTC().Format(time.RFC3339), "failures", failures, "retry_in", retryIn.Round(time.Millisecond))
 }

@@ -532,6 +532,7 @@ func TestAlarmIsRejectedWhereItCannotWork(t *testing.T) {
 		`"alarm"`:                   func(c *proxy.Config) { c.Alarm = "alarm" },
 		`"//"`:                      func(c *proxy.Config) { c.Alarm = "//" },
 		`"/?alarm"`:                 func(c *proxy.Config) { c.Alarm = "/?alarm" },
+		"without {key}":             func(c *proxy.Config) { c.Alarm = "/t/{key}/alarm" },
 		`"/a/../b"`:                 func(c *proxy.Config) { c.Alarm = "/a/../b" },
 	} {
 		c := proxy.DefaultConfig()

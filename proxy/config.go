@@ -255,6 +255,7 @@ func (c *Config) validate(rules *keys.Rules) error {
 	require(validCallback, "callback", c.Callback, "a path such as /leasenode")
 	if c.Alarm != "" {
 		require(isPath(c.Alarm) && keys.CanReserve(c.Alarm), "alarm", c.Alarm, "a path such as /alarm")
+		require(!strings.Contains(c.Alarm, "{key}"), "alarm", c.Alarm, "a path without {key}, because the tenant is in the header Leasenode-Key")
 		require(c.Alarm != c.Callback, "alarm", c.Alarm, "different from --callback, whose handler could take an alarm for a stop")
 		require(c.SQLite != "", "alarm", c.Alarm, "omitted without --sqlite, because alarms are rows of a tenant's database")
 		require(rules.Fixed() == "", "alarm", c.Alarm, "omitted with --key main, because a leader never sleeps, and can use its own timers")

@@ -34,7 +34,7 @@ const (
 var (
 	ErrMissing  = errors.New("the request has no key")
 	ErrInvalid  = errors.New("the key is invalid or ambiguous")
-	ErrReserved = errors.New("the path is reserved for the proxy's callbacks")
+	ErrReserved = errors.New("the path is reserved for the proxy, by --callback or --alarm")
 )
 
 func invalidf(format string, args ...any) error {
