@@ -120,6 +120,11 @@ type Config struct {
 	Reload <-chan os.Signal
 	// Log receives the proxy's log. It must not block.
 	Log *slog.Logger
+	// AccessLog is called at the end of each request from a client, with strings, numbers and booleans. It is optional.
+	// It must not block, and must be safe for concurrent use.
+	AccessLog func(fields []slog.Attr)
+	// AccessLogMinimum omits the requests that take less time.
+	AccessLogMinimum time.Duration
 
 	system     *system // nil for the real one
 	leaderOnly bool    // Command is called for each grant; see leader.go

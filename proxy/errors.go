@@ -111,8 +111,10 @@ func (p *proxy) respond(req *request, err error) {
 // the error, which can quote a session ID.
 func (p *proxy) record(req *request, f failure, err error) {
 	if req.in.Context().Err() != nil && !req.lacksWindow() {
+		req.access.reason = clientLeft
 		return
 	}
+	req.access.reason = f.reason
 	if req.lacksWindow() && !errors.Is(err, errNoWindow) {
 		err = fmt.Errorf("%w: %w", err, errNoWindow)
 	}
@@ -134,6 +136,7 @@ func (p *proxy) record(req *request, f failure, err error) {
 // headers. The client would conclude that its own request was not executed, although the handler has run.
 func removeProxyHeaders(h http.Header) {
 	delete(h, forwardedHeader)
+	delete(h, timingHeader)
 	if values := h[proxyStatusHeader]; values != nil {
 		h[proxyStatusHeader] = slices.DeleteFunc(values, func(value string) bool {
 			return strings.Contains(value, proxyName)

@@ -162,6 +162,9 @@ func (r *relay) rewrite(pr *httputil.ProxyRequest) {
 	out.URL.Scheme = r.owner.Scheme
 	out.URL.Host = r.owner.Host
 	out.Header.Set(forwardedHeader, sign(r.request.key, r.ownerName)+" "+r.request.key)
+	if r.proxy.AccessLog != nil {
+		out.Header[timingHeader] = []string{"?1"}
+	}
 	if r.request.isStreamed() {
 		// The body can be sent only once, so withhold it until the receiver has accepted the request.
 		out.Header.Set("Expect", "100-continue")
@@ -173,8 +176,12 @@ func (r *relay) rewrite(pr *httputil.ProxyRequest) {
 }
 
 func (r *relay) RoundTrip(out *http.Request) (*http.Response, error) {
+	began := r.proxy.now()
 	response, err := r.proxy.peers.Send(r.ctx, out)
 	r.waitingSince.Store(int64(core.Never))
+	if errors.Is(err, httponce.ErrMaybeExecuted) || (err == nil && !isRejection(response)) {
+		r.request.access.takeReport(response, r.proxy.now()-began)
+	}
 	switch {
 	case err != nil:
 		return nil, err
@@ -200,9 +207,11 @@ type relayedBody struct {
 }
 
 func (b relayedBody) Read(p []byte) (int, error) {
-	b.relay.waitingSince.Store(int64(b.relay.proxy.now()))
+	began := b.relay.proxy.now()
+	b.relay.waitingSince.Store(int64(began))
 	n, err := b.ReadCloser.Read(p)
 	b.relay.waitingSince.Store(int64(core.Never))
+	b.relay.request.access.addRead(b.relay.proxy.now() - began)
 	b.relay.request.pacing.awaitCopy(n)
 	return n, err
 }

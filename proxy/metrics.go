@@ -61,6 +61,7 @@ type processMetrics struct {
 	requests        prometheus.Counter
 	failures        *prometheus.CounterVec
 	ownerWait       prometheus.Histogram
+	application     prometheus.Histogram
 	commandFailures prometheus.Counter
 }
 
@@ -86,6 +87,11 @@ func newProcessMetrics(verdict func() health.Verdict) processMetrics {
 		ownerWait: factory.NewHistogram(prometheus.HistogramOpts{
 			Name:    "leasenode_proxy_owner_wait_seconds",
 			Help:    "Time that requests waited for an owner, unless their key was being served locally.",
+			Buckets: prometheus.ExponentialBuckets(0.001, 2, 16),
+		}),
+		application: factory.NewHistogram(prometheus.HistogramOpts{
+			Name:    "leasenode_proxy_application_seconds",
+			Help:    "Time that requests waited for this proxy's application.",
 			Buckets: prometheus.ExponentialBuckets(0.001, 2, 16),
 		}),
 		commandFailures: factory.NewCounter(prometheus.CounterOpts{

@@ -16,12 +16,24 @@ import (
 // gate waits until the commits are stored, and then asks whether the tenants may respond. If it returns nil, the output
 // may leave. The order matters: only if the lease is still held after the upload does every later owner restore it.
 func (e *exchange) gate(b barriers) error {
+	if err := e.awaitCommits(b); err != nil {
+		return err
+	}
+	return e.checkOwnership()
+}
+
+func (e *exchange) awaitCommits(b barriers) error {
+	if b.passed() {
+		return nil
+	}
+	began := e.instance.now()
+	defer func() { e.request.access.store.add(e.instance.now() - began) }()
 	for _, barrier := range b {
 		if err := barrier.Wait(e.ctx); err != nil {
 			return err
 		}
 	}
-	return e.checkOwnership()
+	return nil
 }
 
 // checkOwnership returns nil if each key of the exchange may respond.
@@ -76,16 +88,21 @@ func (e *exchange) gateResponse() (*http.Response, error) {
 
 func (e *exchange) hasShortBody() bool {
 	r := e.appResponse
-	isEvents := strings.HasPrefix(strings.ToLower(r.Header.Get("Content-Type")), "text/event-stream")
-	isStream := isEvents || e.upgraded() || r.ProtoMajor > 1
+	isStream := isEventStream(r.Header) || e.upgraded() || r.ProtoMajor > 1
 	return !isStream && 0 <= r.ContentLength && r.ContentLength <= maxShortBodyBytes
+}
+
+func isEventStream(h http.Header) bool {
+	return strings.HasPrefix(strings.ToLower(h.Get("Content-Type")), "text/event-stream")
 }
 
 // appBody is the body of the application's response, before the gate.
 type appBody struct{ *exchange }
 
 func (b appBody) Read(p []byte) (int, error) {
+	began := b.instance.now()
 	n, err := b.appResponse.Body.Read(p)
+	b.request.access.addRead(b.instance.now() - began)
 	if n > 0 {
 		b.server().app.vitals.noteResponse()
 	}

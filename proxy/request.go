@@ -33,6 +33,7 @@ type request struct {
 	conn    *clientConn
 	meter   clientMeter
 	account *account // of its key; set by [admission.enter]
+	access  access
 
 	key         string // as the cluster and the log name it, which may be a hash; empty if the request has none
 	originalKey string // as the client has sent it; it may be a secret, so it is only for the application
@@ -51,7 +52,6 @@ type request struct {
 	bodyConsumed bool         // a hop has read from a streamed body, so no other can be tried
 
 	forwarding context.Context // of the current hop; its end closes a hijacked connection
-	started    bool            // the response has a final status
 	hijacked   bool
 	complete   bool // the whole response has been written
 
@@ -107,7 +107,8 @@ func (req *request) isUploading() bool {
 }
 
 func (req *request) WriteHeader(status int) {
-	req.started = true
+	req.access.status = status
+	req.access.report(req.Header())
 	if req.isUploading() {
 		// net/http would discard the upload when the response begins. Nobody may ever read it, so the connection must
 		// be closed afterward, but not so soon that a reset loses the response. net/http has no API for that, but does
@@ -123,6 +124,7 @@ func (req *request) Write(p []byte) (int, error) {
 	defer req.meter.endWait()
 	n, err := req.ResponseWriter.Write(p)
 	req.meter.addBytes(n)
+	req.access.bytes.Add(int64(n))
 	return n, err
 }
 
@@ -139,18 +141,27 @@ func (req *request) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 		return nil, nil, err
 	}
 	req.hijacked = true
+	req.access.status = http.StatusSwitchingProtocols
+	req.access.report(req.Header())
 	context.AfterFunc(req.forwarding, func() { _ = conn.Close() })
-	return hijackedConn{conn, buffer.Reader}, buffer, nil
+	return hijackedConn{conn, buffer.Reader, &req.access.bytes}, buffer, nil
 }
 
 // hijackedConn keeps what the client has sent ahead of the upgrade. It has no CloseWrite, so the end of either
 // direction ends both.
 type hijackedConn struct {
 	net.Conn
-	reader io.Reader
+	reader  io.Reader
+	written *atomic.Int64
 }
 
 func (c hijackedConn) Read(p []byte) (int, error) { return c.reader.Read(p) }
+
+func (c hijackedConn) Write(p []byte) (int, error) {
+	n, err := c.Conn.Write(p)
+	c.written.Add(int64(n))
+	return n, err
+}
 
 func (req *request) controller() *http.ResponseController {
 	return http.NewResponseController(req.ResponseWriter)
@@ -225,7 +236,7 @@ func (req *request) needsOnlyFlush() bool {
 
 // abort makes the client's read of the response fail.
 func (req *request) abort() {
-	if req.started {
+	if req.access.status != 0 {
 		_ = req.FlushError() // a client that has received nothing may repeat the request
 	}
 	req.setDeadline(time.Now())

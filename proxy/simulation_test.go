@@ -60,6 +60,8 @@ type service struct {
 	sidecar bool
 	// logsInfo makes them log more than their warnings.
 	logsInfo bool
+	// logsAccess gives them an access log.
+	logsAccess bool
 	// application replaces [replica.ServeHTTP], unless it is nil. databaseStore is the store of config.SQLite.
 	application   http.Handler
 	databaseStore objects.Store
@@ -147,6 +149,7 @@ type replica struct {
 	disk   faultyDisk
 	links  sync.Map // see link
 	log    logtest.Buffer
+	access logtest.Buffer     // in JSON
 	signal context.CancelFunc // begins the proxy's shutdown, as SIGTERM does
 	exited chan struct{}      // closed when the proxy has returned
 	err    error              // of the proxy
@@ -191,6 +194,10 @@ func (s *service) launch(threads int, store *leasetest.Faulty) *replica {
 		level = slog.LevelInfo
 	}
 	c.Log = slog.New(slog.NewTextHandler(&r.log, &slog.HandlerOptions{Level: level}))
+	if s.logsAccess {
+		log := slog.New(slog.NewJSONHandler(&r.access, nil))
+		c.AccessLog = func(fields []slog.Attr) { log.LogAttrs(s.Context(), slog.LevelInfo, "", fields...) }
+	}
 	c.Simulate(&s.Network, s.clock, s.descriptors)
 	c.SimulateMachine(s.machine)
 	c.SimulateStore(s.databaseStore)

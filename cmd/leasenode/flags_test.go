@@ -158,7 +158,7 @@ func TestHelpNamesEnvironment(t *testing.T) {
 			"otlp-endpoint", "peer-port", "tls",
 		},
 		"leasenode proxy": {
-			"advertise", "alarm", "allow-exposed-upstream", "callback", "capacity", "client-timeout", "drain-timeout", "grace-period",
+			"access-log", "advertise", "alarm", "allow-exposed-upstream", "callback", "capacity", "client-timeout", "drain-timeout", "grace-period",
 			"hang-timeout", "health", "idle-timeout", "key", "keyless", "listen", "listen-tls-ca",
 			"listen-tls-cert", "listen-tls-key", "log-format", "log-level", "metrics-addr", "no-balance",
 			"priority", "service", "shutdown-delay", "sqlite", "sqlite-history-mib", "sqlite-link", "sqlite-retention", "sqlite-timeout",

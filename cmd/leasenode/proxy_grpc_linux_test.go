@@ -34,7 +34,7 @@ type grpcProxied struct {
 func startGRPCProxy(t *testing.T, cluster *testcluster.Cluster) *grpcProxied {
 	p := &grpcProxied{health: health.NewServer()}
 	p.proxied = launchProxy(t, cluster, "--key", "tenant_id: {key}", "--callback", "/test/Event",
-		"--health", "/grpc.health.v1.Health/Check", "--drain-timeout", "100ms")
+		"--health", "/grpc.health.v1.Health/Check", "--drain-timeout", "100ms", "--access-log", "all")
 	listener, err := net.Listen("tcp", p.upstream)
 	require.NoError(t, err)
 	p.app = grpc.NewServer(grpc.UnknownServiceHandler(p.echo))
@@ -111,6 +111,9 @@ func TestProxyRoutesGRPC(t *testing.T) {
 		require.Equal(t, "DataLoss", nextMessage(via.open("k", "fail")))
 		require.Equal(t, "NotFound", nextMessage(via.open("unknown", "a")))
 		require.Equal(t, "InvalidArgument", nextMessage(via.open("..", "a")))
+		for _, code := range []codes.Code{codes.OK, codes.DataLoss, codes.NotFound, codes.InvalidArgument} {
+			via.awaitLine(fmt.Sprintf(`access: request: .*method=POST status=200 .* grpc_status=%d\b`, code))
+		}
 	}
 	owner.health.Shutdown()
 	owner.await("the proxy has a fault", func() bool { return strings.Contains(owner.get(owner.metrics+"/readyz"), ": application") })

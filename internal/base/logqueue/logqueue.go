@@ -90,7 +90,7 @@ func (h handler) Handle(ctx context.Context, r slog.Record) error {
 	// The record is delivered after this call has returned.
 	ctx = context.WithoutCancel(ctx)
 	r = r.Clone()
-	h.queue.push(&entry{level: r.Level, size: size, deliver: func(dropped int) { h.deliver(ctx, r, dropped) }})
+	h.queue.push(&entry{level: r.Level, size: size, records: 1, deliver: func(dropped int) { h.deliver(ctx, r, dropped) }})
 	return nil
 }
 
@@ -118,6 +118,7 @@ func (h handler) WithGroup(name string) slog.Handler {
 type entry struct {
 	level   slog.Level
 	size    int
+	records int // more than 1 only from a [Batch]
 	dropped int // records of the same level that were dropped after this one
 	deliver func(dropped int)
 }
@@ -153,7 +154,7 @@ func (q *queue) push(e *entry) (queued bool) {
 
 	level := e.level
 	if q.bytes[level] >= maxLevelBytes {
-		q.newest[level].dropped++
+		q.newest[level].dropped += e.records
 		return false
 	}
 

@@ -24,20 +24,25 @@ func NewWriter(target io.Writer, report func(dropped int)) *Writer {
 
 // Write implements [io.Writer].
 func (w *Writer) Write(p []byte) (int, error) {
-	line := bytes.Clone(p)
-	queued := w.queue.push(&entry{
-		size:    recordBytes + len(line),
-		deliver: func(dropped int) { w.deliver(line, dropped) },
-	})
-	if !queued {
-		w.dropped.Add(1)
-	}
+	w.write(p, 1)
 	return len(p), nil
 }
 
-func (w *Writer) deliver(line []byte, dropped int) {
-	if _, err := w.target.Write(line); err != nil {
-		w.dropped.Add(1)
+func (w *Writer) write(p []byte, lines int) {
+	text := bytes.Clone(p)
+	queued := w.queue.push(&entry{
+		size:    recordBytes + len(text),
+		records: lines,
+		deliver: func(dropped int) { w.deliver(text, lines, dropped) },
+	})
+	if !queued {
+		w.dropped.Add(uint64(lines))
+	}
+}
+
+func (w *Writer) deliver(text []byte, lines, dropped int) {
+	if _, err := w.target.Write(text); err != nil {
+		w.dropped.Add(uint64(lines))
 	}
 	if dropped > 0 {
 		w.report(dropped)
