@@ -180,6 +180,10 @@ func TestOperationsPage(t *testing.T) {
 	require.Equal(t, "by_body\n", o.shell(fmt.Sprintf(query, ".indexes")))
 	o.do("Run a nightly job on each tenant")
 	require.Equal(t, "a", p.notes("acme"))
+	counts := o.do("Query all tenants")
+	for _, tenant := range []string{"acme", "globex", odd} {
+		require.Contains(t, counts, "notes/"+tenant+" 1\n")
+	}
 
 	uploads := strings.Split(strings.TrimSpace(o.do("Find a bad write")), "\n")
 	o.env = append(o.env, "BEFORE="+strings.Fields(uploads[len(uploads)-1])[0])
