@@ -78,6 +78,20 @@ func gzipped(t *testing.T, content []byte) []byte {
 	return packed.Bytes()
 }
 
+func TestRepackedBackupIsNotCalledCorrupt(t *testing.T) {
+	good := administered(t).backup()
+	unpacked, err := gzip.NewReader(bytes.NewReader(good))
+	require.NoError(t, err)
+	content, err := io.ReadAll(unpacked)
+	require.NoError(t, err)
+	for step, data := range map[string][]byte{"decompress it once": gzipped(t, good), "compress it again": content} {
+		require.ErrorContains(t, backupError(data), step)
+		require.NotContains(t, backupError(data).Error(), "corrupt")
+	}
+	require.NoError(t, backupError(gzipped(t, content)))
+	require.ErrorContains(t, backupError([]byte("\x28\xb5\x2f\xfd as from zstd")), "if you have compressed or encrypted")
+}
+
 func TestBackupCorruptionIsRejected(t *testing.T) {
 	good := administered(t).backup()
 	stride := testsize.Pick(1, 7) // bytes between corrupted offsets
