@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
 // TestHistoryUsesLocalTimeZone checks that tables have the user's time zone, and -o json
@@ -58,6 +59,32 @@ func TestHistoryFilters(t *testing.T) {
 	assert.Equal(t, exitUsage, got.code, "a key and a prefix: code")
 }
 
+func TestHistoryEndsWhileEntriesKeepArriving(t *testing.T) {
+	for _, args := range [][]string{{"history"}, {"history", "k"}, {"history", "--prefix", "k"}} {
+		store, clock := pausedStore()
+		acquire := func() {
+			_, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Second})
+			require.NoError(t, err)
+		}
+		for range 3 {
+			clock.Advance(time.Minute)
+			acquire()
+		}
+		pages := 0
+		busy := leasetest.Override{Store: store, OnHistory: func(ctx context.Context, req lease.HistoryRequest) (lease.HistoryPage, error) {
+			if pages++; pages > 1 && pages < 20 {
+				clock.Advance(time.Minute)
+				acquire()
+			}
+			req.PageSize = 1
+			return store.History(ctx, req)
+		}}
+		got := invocation{cluster: fakeCluster{Store: busy}}.run(append(args, "-o", "json")...)
+		assert.Equal(t, exitOK, got.code)
+		assert.Len(t, indexesInHistoryJSON(t, got.stdout), 3, args)
+	}
+}
+
 // pagedHistory has one entry on each page, and counts the pages that were read.
 type pagedHistory struct {
 	lease.Store
@@ -86,6 +113,7 @@ func (h pagedHistory) History(_ context.Context, req lease.HistoryRequest) (leas
 // TestHistorySince checks that all pages are read, since the clocks of leaders may
 // differ, and that older entries are left out.
 func TestHistorySince(t *testing.T) {
+	store, _ := pausedStore()
 	now := time.Now()
 	hoursAgo := func(n int) time.Time { return now.Add(-time.Duration(n) * time.Hour) }
 	walls := []time.Time{hoursAgo(6), hoursAgo(1), hoursAgo(50), hoursAgo(5)} // of entries 1 to 4
@@ -97,7 +125,7 @@ func TestHistorySince(t *testing.T) {
 		"1s":                              nil,
 	} {
 		read := 0
-		cli := invocation{cluster: fakeCluster{Store: pagedHistory{walls: walls, read: &read}}}
+		cli := invocation{cluster: fakeCluster{Store: pagedHistory{Store: store, walls: walls, read: &read}}}
 		got := cli.run("history", "--since", since, "-o", "json")
 		assert.Equal(t, exitOK, got.code, since+": code")
 		assert.Equal(t, wantIndexes, indexesInHistoryJSON(t, got.stdout), since)
