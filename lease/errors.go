@@ -301,7 +301,8 @@ func (e *ForbiddenError) Error() string {
 
 	if e.Owner != "" {
 		return fmt.Sprintf("%q does not have permission %q %s as owner %q, only under another name: "+
-			"use an owner name that its rule in the access policy allows", e.Identity, e.Permission, what, e.Owner)
+			`choose an owner name that its rule in the access policy allows or, for a program that cannot, such as the proxy, `+
+			`remove "owner" from that rule`, e.Identity, e.Permission, what, e.Owner)
 	}
 	return fmt.Sprintf("%q does not have permission %q %s: add a rule to the access policy",
 		e.Identity, e.Permission, what)
