@@ -16,6 +16,7 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/base/failback"
 	"github.com/leasenode/leasenode/internal/protocol"
+	"github.com/leasenode/leasenode/internal/protocol/roster"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -25,7 +26,7 @@ const (
 	AddressAttribute = "address"
 	// MemberPrefix begins the keys of membership leases, by which replicas announce themselves to each other. See
 	// [Config.Service].
-	MemberPrefix = "replicas/"
+	MemberPrefix = roster.Prefix
 	// MaxAddressAge is how long other replicas keep returning an address from their caches after its
 	// replica has released its last key.
 	MaxAddressAge = time.Second

@@ -3,11 +3,10 @@ package ondemand
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 	"time"
 
-	"github.com/leasenode/leasenode/holder/internal/group"
+	"github.com/leasenode/leasenode/internal/protocol/roster"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -32,11 +31,11 @@ type ReplicaInfo struct {
 // a TTL, and any other for 2 s. It needs permission to read the keys and the prefix of [Config.Service], and returns the
 // errors of the store.
 func Inspect(ctx context.Context, store lease.Store, service string) ([]ReplicaInfo, error) {
-	members, now, err := group.List(ctx, store, memberPrefixOf(service))
+	members, now, err := roster.List(ctx, store, service)
 	if err != nil {
-		return nil, fmt.Errorf("list the replicas of %q: %w", service, err)
+		return nil, err
 	}
-	leaders, err := readLeaders(ctx, store, members)
+	leaders, err := roster.Leaders(ctx, store, members)
 	if err != nil {
 		return nil, err
 	}
@@ -44,10 +43,11 @@ func Inspect(ctx context.Context, store lease.Store, service string) ([]ReplicaI
 	replicas := make([]ReplicaInfo, len(members))
 	for i, m := range members {
 		replicas[i] = ReplicaInfo{
-			Peer: peerOf(m), Accepting: m.Accepting, Draining: m.Draining, Suspect: m.Suspect,
+			Peer:      Peer{Name: m.Name, Owner: m.Owner, Address: m.Address, Status: m.Status},
+			Accepting: m.Accepting, Draining: m.Draining, Suspect: m.Suspect,
 			Priority: m.Priority, Suspended: m.Failing, Leads: leaders[m.Owner],
 		}
-		if giver := slices.IndexFunc(members, func(g group.Member) bool { return g.Failback.To == m.Name }); giver >= 0 {
+		if giver := slices.IndexFunc(members, func(g roster.Member) bool { return g.Failback.To == m.Name }); giver >= 0 {
 			replicas[i].FailbackDue = true
 			replicas[i].FailbackIn = max(0, members[giver].Failback.At.Sub(now))
 		}
@@ -58,23 +58,4 @@ func Inspect(ctx context.Context, store lease.Store, service string) ([]ReplicaI
 	return replicas, nil
 }
 
-// readLeaders returns the keys that are some member's only listed key, by their owner.
-func readLeaders(ctx context.Context, store lease.Store, members []group.Member) (map[string]string, error) {
-	leaders, read := map[string]string{}, map[string]bool{"": true}
-	for _, m := range members {
-		if read[m.OnlyKey] {
-			continue
-		}
-		read[m.OnlyKey] = true
-		current, err := store.Get(ctx, lease.GetRequest{Key: m.OnlyKey})
-		if err != nil {
-			return nil, fmt.Errorf("read %q: %w", m.OnlyKey, err)
-		}
-		if current.Remaining > 0 {
-			leaders[current.Record.Owner] = m.OnlyKey
-		}
-	}
-	return leaders, nil
-}
-
-func memberPrefixOf(service string) string { return MemberPrefix + service + "/" }
+func memberPrefixOf(service string) string { return roster.PrefixOf(service) }

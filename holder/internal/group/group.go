@@ -27,21 +27,18 @@ import (
 	"github.com/leasenode/leasenode/holder/internal/retry"
 	"github.com/leasenode/leasenode/internal/base/logqueue"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/internal/protocol/roster"
 	"github.com/leasenode/leasenode/lease"
 )
 
 const (
-	reportAttribute   = "report"
+	reportAttribute   = roster.ReportAttribute
 	messagesAttribute = "messages"
 
-	// nameBytes is the length of a member's name. Its key is the group's prefix followed by that name.
-	nameBytes = 10
-	// guestMark begins the name of a guest, and sorts after every other name.
-	guestMark = "~"
 	// maxOutbox limits the messages that wait to be published. Further ones are lost.
 	maxOutbox = 10_000
 	// RepublishGrace is how long a member that has released its lease has to acquire it again.
-	RepublishGrace = 2 * time.Second
+	RepublishGrace = roster.RepublishGrace
 	leaveTimeout   = time.Second
 	// contactInterval limits the time between two calls to the store during an outage, and always for a member with a
 	// status. Members thus see an outage begin and end at about the same time.
@@ -49,36 +46,10 @@ const (
 )
 
 // Report is what a member says about itself.
-type Report struct {
-	Address string `json:"address,omitempty"`
-	// Keys counts the tenants that the member owns or is about to get.
-	Keys int `json:"keys"`
-	// Accepting means that the member takes more tenants.
-	Accepting bool `json:"accepting"`
-	// Suspect means that the member's latest tenants have failed, so the others send it more only as a trial.
-	Suspect bool `json:"suspect,omitempty"`
-	// Draining means that the member is about to leave, so its address may stop responding.
-	Draining bool `json:"draining,omitempty"`
-	// Priority makes members with a lower one give their listed keys to this one, unless it is Failing.
-	Priority int  `json:"priority,omitempty"`
-	Failing  bool `json:"failing,omitempty"`
-	// Status is defined by the member's program.
-	Status string `json:"status,omitempty"`
-	// Guest means that the member is a command, and no replica.
-	Guest bool `json:"guest,omitempty"`
+type Report = roster.Report
 
-	// The members do not read the remaining fields, which are for operators.
-
-	// OnlyKey is the member's listed key, if it has exactly one. Its owner is the service's leader.
-	OnlyKey  string   `json:"only_key,omitempty"`
-	Failback Failback `json:"failback,omitzero"`
-}
-
-// Failback is when a member will offer its listed keys to the member named To, by the store's clock.
-type Failback struct {
-	To string        `json:"to"`
-	At lease.Instant `json:"at"`
-}
+// Failback is a part of a [Report].
+type Failback = roster.Failback
 
 // Member is another member.
 type Member struct {
@@ -147,11 +118,11 @@ type session struct {
 func New(cfg Config) *Group {
 	name := rand.Text()
 	if cfg.Guest {
-		name = guestMark + name
+		name = roster.GuestMark + name
 	}
 	return &Group{
 		cfg:     cfg,
-		name:    name[:nameBytes],
+		name:    name[:roster.NameBytes],
 		changed: make(chan struct{}, 1),
 		members: map[string]Member{},
 		contact: Contact{ttl: cfg.TTL},
@@ -442,10 +413,9 @@ func (g *Group) addLocked(r lease.Record) {
 	}
 }
 
-func memberOf(r lease.Record, prefix string) (m Member, ok bool) {
-	m = Member{Name: r.Key[len(prefix):], Owner: r.Owner, Epoch: r.Epoch}
-	err := json.Unmarshal([]byte(r.Attributes[reportAttribute]), &m.Report)
-	return m, err == nil && len(m.Name) == nameBytes
+func memberOf(r lease.Record, prefix string) (Member, bool) {
+	m, ok := roster.MemberOf(r, prefix)
+	return Member{Name: m.Name, Owner: m.Owner, Report: m.Report, Epoch: r.Epoch}, ok
 }
 
 // applyEvent updates the member list for a change of another member's lease.

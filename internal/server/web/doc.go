@@ -1,7 +1,7 @@
 // Package web serves a node's HTTP API: JSON for requests and server-sent events for watches. See
 // api/leasepb/lease.proto and docs/reference/http-api.md.
 //
-// Each request but a ping becomes a leasepb call through [Calls], with the same permissions,
+// Each request but a ping is served by leasepb calls through [Calls], with the same permissions,
 // limits and budgets as over gRPC. This package handles only what is specific to HTTP:
 //
 //   - It buffers each request first, with limits on size, number of values and time.

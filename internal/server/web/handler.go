@@ -76,6 +76,7 @@ func New(c Config) (*Handler, error) {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/v1/", h.call)
 	mux.HandleFunc("GET /v1/watch", h.watch)
+	mux.HandleFunc("GET /ui/leaders", h.leaders)
 	mux.HandleFunc("GET /openapi.json", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
 		_, _ = w.Write(openAPI)

@@ -23,7 +23,7 @@ func public() []string {
 func layers() []string {
 	return []string{
 		"lease",
-		"internal/protocol",
+		"internal/protocol/...",
 		"lease/...",
 		"api/leasepb",
 		"internal/base/...",
