@@ -11,14 +11,20 @@ import (
 func TestClusterViewShowsPriorities(t *testing.T) {
 	chromium(t)
 	c := clustertest.New(t, programs.Leasenode(t), 3)
-	c.Flags = func(node int) []string { return []string{"--priority", strconv.Itoa(10 * node)} }
+	c.Flags = func(node int) []string { return []string{"--priority", strconv.Itoa(node / 2 * 20)} }
 	c.StartAll()
 	c.AwaitServing()
 	p := open(t, "http://"+c.Endpoints()[0]+"/", desktop())
 	p.goTo("#/cluster")
-	p.await("the priorities are shown",
-		`[...document.querySelectorAll('td[data-title=Priority]')].map((td) => td.textContent).join() === '0,10,20'`)
+	const priorities = "td[data-title=Priority]"
+	p.awaitTexts(priorities, "0", "0", "20")
+
+	// Only a node that is up reports its priority.
+	c.Kill(2)
+	p.awaitTexts(priorities, "0", "0", "20 (last known)")
 	if *screenshots != "" {
 		p.screenshot(filepath.Join(*screenshots, "priorities.png"))
 	}
+	p.load("#/cluster")
+	p.awaitTexts(priorities, "0", "0", "unknown")
 }

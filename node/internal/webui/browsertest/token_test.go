@@ -51,8 +51,8 @@ func writePolicy(t *testing.T, file string, oldnew ...string) {
 }
 
 // startWithPolicy starts a node with TLS and the policy. It returns the node's address, a client that may do everything,
-// and the policy's file.
-func startWithPolicy(t *testing.T) (string, *client.Client, string) {
+// and the policy's file, whose directory has the certificates. oldnew is for writePolicy.
+func startWithPolicy(t *testing.T, oldnew ...string) (string, *client.Client, string) {
 	dir := t.TempDir()
 	if err := certs.CreateCA(dir, time.Now()); err != nil {
 		t.Fatal(err)
@@ -63,7 +63,7 @@ func startWithPolicy(t *testing.T) (string, *client.Client, string) {
 		}
 	}
 	file := filepath.Join(dir, "policy.yaml")
-	writePolicy(t, file)
+	writePolicy(t, file, oldnew...)
 	c := clustertest.New(t, programs.Leasenode(t), 1)
 	addr, ca := c.Nodes[0].APIAddr, filepath.Join(dir, certs.CAFile)
 	cert, key := certs.Paths(dir, "n1")

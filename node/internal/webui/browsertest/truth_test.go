@@ -9,6 +9,9 @@ import (
 
 	"github.com/chromedp/chromedp"
 
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -29,6 +32,14 @@ func TestPageTellsTheTruth(t *testing.T) {
 		{"find", testFind},
 		{"click on a moving row", testClickOnMovingRow},
 		{"recent owners", testRecentOwners},
+		{"tenant search", testTenantSearch},
+		{"leader", testLeader},
+		{"delayed release", testDelayedRelease},
+		{"long handoff", testLongHandoff},
+		{"invisible characters", testInvisibleCharacters},
+		{"inherited names", testInheritedNames},
+		{"position", testPosition},
+		{"key like a filter", testKeyLikeFilter},
 		{"stalled requests", testStalledRequests},
 		{"no free connection", testNoFreeConnection},
 	} {
@@ -78,11 +89,11 @@ func testEviction(c cluster, p *page) {
 func testNames(c cluster, p *page) {
 	long := strings.Repeat("shard-", 30)
 	tails := map[string]string{ // by key
-		"names/1/" + long + "🇩🇪" + "0123456789abc":              "0123456789abc",
-		"names/2/" + long + "👩\u200d👩\u200d👧" + "0123456789a":   "👩\u200d👩\u200d👧0123456789a",
-		"names/3/" + long + "e\u0301" + "0123456789abc":         "0123456789abc",
-		"names/4/" + strings.Repeat("שלום עולם ", 20) + "אחרון": "",
-		"names/5/" + strings.Repeat("مرحبا بالعالم ", 12):       "",
+		"names/1/" + long + "🇩🇪" + "0123456789abc":                  "0123456789abc",
+		"names/2/" + long + "👩\u200d👩\u200d👧" + "0123456789a":       "👩\u200d👩\u200d👧0123456789a",
+		"names/3/" + long + "e\u0301" + "0123456789abc":             "0123456789abc",
+		"names/4/" + strings.Repeat("שלום עולם ", 20) + "אחרון":     "",
+		"names/5/" + strings.Repeat("مرحبا بالعالم ", 12) + "مرحبا": "",
 	}
 	for key := range tails {
 		c.hold(key, "o")
@@ -222,6 +233,159 @@ func testRecentOwners(c cluster, p *page) {
 		})()`)
 		p.capture("recent-owners-" + s.name)
 	}
+}
+
+// awaitTexts waits until the visible elements that match selector have exactly these texts.
+func (p *page) awaitTexts(selector string, texts ...string) {
+	p.t.Helper()
+	p.await(fmt.Sprintf("%q in %s", texts, selector), fmt.Sprintf(
+		"[...document.querySelectorAll(%s)].filter((e) => e.checkVisibility()).map((e) => e.innerText).join('|') === %s",
+		quote(selector), quote(strings.Join(texts, "|"))))
+}
+
+func testTenantSearch(c cluster, p *page) {
+	c.startReplica("shop", "web-a", "t1")
+	c.startReplica("shop", "web-b", "t10", "globex-eu")
+	p.load("#/services?prefix=shop%2F")
+	p.awaitTexts(".rows .owner", "web-a", "web-b")
+	for _, search := range [][2]string{{"shop/t1", "web-a"}, {"shop/globex", ""}, {"t1", "web-a"}, {"b-b", "web-b"}} {
+		p.goTo("#/services?prefix=shop%2F&find=" + search[0])
+		p.awaitTexts(".rows .owner", search[1])
+	}
+}
+
+// startCandidate starts a replica that lists one key, as a proxy with --key main does.
+func startCandidate(t testing.TB, store *client.Client, service, owner string) *ondemand.Replica[struct{}] {
+	t.Helper()
+	replica, err := ondemand.New(store, ondemand.Config[struct{}]{
+		Service:   service,
+		Keys:      []string{service + "/main"},
+		Holder:    holder.Config{Owner: owner, TTL: time.Minute},
+		NoBalance: true,
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = replica.Shutdown(context.Background()) })
+	return replica
+}
+
+func testLeader(c cluster, p *page) {
+	first := startCandidate(c.T, c.c, "wiki", "web-a")
+	p.load("#/services?prefix=wiki%2F")
+	p.awaitTexts(".rows .state", "leader")
+	startCandidate(c.T, c.c, "wiki", "web-b")
+	p.awaitTexts(".rows .state", "leader", "standby")
+	p.capture("leader")
+	if err := first.Shutdown(c.T.Context()); err != nil {
+		c.T.Fatal(err)
+	}
+	p.awaitText(".by-replica .row", "web-b\n1\nleader")
+}
+
+func testDelayedRelease(c cluster, p *page) {
+	const heldFor = ".epochs tbody tr:last-child td:nth-child(4)"
+	held := c.hold("kept/1", "first")
+	p.load("#/leases?prefix=kept%2F&key=kept%2F1")
+	p.awaitText(".epochs", "current")
+	p.awaitText(".by-key", "first")
+	request := lease.ReleaseRequest{Key: held.Key, Owner: held.Owner, Epoch: held.Epoch, Keep: 10 * time.Minute}
+	if _, err := c.c.Release(c.T.Context(), request); err != nil {
+		c.T.Fatal(err)
+	}
+	for range 2 { // from the event, and then from the history
+		p.awaitText(".by-key .row:not(.soon) .left", "released") // no renewal is overdue
+		p.awaitText(".now", "released the lease, but keeps the key taken")
+		p.awaitText(".epochs", "released")
+		p.capture("delayed-release")
+		p.do("reload", chromedp.Reload())
+	}
+	p.awaitText(heldFor, "s")
+	during := p.text(heldFor)
+
+	c.release(held)
+	p.awaitText(".now", "Free")
+	p.awaitTexts(heldFor, during)
+	c.hold("kept/1", "second")
+	p.awaitText(".epochs", "current")
+	p.awaitTexts(heldFor, during)
+	p.awaitText(".now", "holds the lease")
+}
+
+func testLongHandoff(c cluster, p *page) {
+	owner := strings.Repeat("tenant-router.", 3) + "6f9c7d-"
+	c.release(c.hold("handoff/1", owner+"4kq2x"))
+	c.hold("handoff/1", owner+"z8w1m")
+	c.AwaitAgreement()
+	p.load("#/activity?prefix=handoff%2F")
+	p.awaitText(".rows .owner", "4kq2x → tenant")
+	defer p.do("restore the screen", chromedp.EmulateViewport(desktop().width, desktop().height))
+	for _, s := range []screen{desktop(), phone()} {
+		p.do("resize", chromedp.EmulateViewport(s.width, s.height))
+		p.await("the arrow and both ends are visible", `(() => {
+			const cell = document.querySelector('.rows .owner');
+			const isCut = (e) => e.scrollWidth > e.clientWidth;
+			return !isCut(cell) && [...cell.children].filter(isCut).every((e) => !/4kq2x|→|z8w1m/.test(e.textContent));
+		})()`)
+		p.capture("handoff-" + s.name)
+	}
+}
+
+func testInvisibleCharacters(c cluster, p *page) {
+	const key, shownKey, owner = "spelled/a\u202ebc", `"spelled/a\u202ebc"`, "two  spaces"
+	c.acquire(lease.AcquireRequest{Key: key, Owner: owner, TTL: time.Hour, Attributes: map[string]string{"a\u200b": "b "}})
+	p.load("#/leases?prefix=spelled%2F")
+	p.awaitTexts(".rows .attributes", `"a\u200b"="b "`)
+	p.click(".rows .key", shownKey)
+	p.awaitTexts("#details h2", shownKey)
+	p.awaitTexts(".rows .owner, .now strong, .epochs td:nth-child(2)", owner, owner, owner)
+	p.awaitText(".facts", `"a\u200b"`)
+	p.click("#details button", "Evict…")
+	p.awaitText("dialog", owner+" holds "+shownKey)
+	p.capture("invisible")
+
+	for name, want := range map[string]string{
+		`a\u202eb`:        `a\u202eb`,
+		shownKey:          `"\"spelled/a\\u202ebc\""`,
+		"a\u00a0b":        `"a\u00a0b"`,
+		" a":              `" a"`,
+		"a\U000e0041":     `"a\U000e0041"`,
+		"👩\u200d👩\u200d👧": "👩\u200d👩\u200d👧",
+	} {
+		if got := read[string](p, "import('./format.js').then(({ spelled }) => spelled("+quote(name)+"))"); got != want {
+			p.t.Errorf("%q is shown as %s, want %s", name, got, want)
+		}
+	}
+}
+
+func testInheritedNames(c cluster, p *page) {
+	c.hold("inherited/1", "o")
+	for _, address := range []string{"#/leases?by=constructor&", "#/leases?by=__proto__&", "#/constructor?"} {
+		p.load(address + "prefix=inherited%2F")
+		p.awaitText(".by-key", "inherited/1")
+	}
+}
+
+func testPosition(c cluster, p *page) {
+	for i := range 50 {
+		c.hold(fmt.Sprintf("position/%03d", i), "o")
+	}
+	p.load("#/leases?prefix=position%2F&show=all") // so that leaving also replaces the watch
+	p.awaitText(".count", "50 leases")
+	p.awaitText(".by-key", "position/000")
+	read[int](p, "document.querySelector('.table').scrollTop = 500")
+	p.click("#views a", "Activity")
+	p.awaitText(".count", "handoffs")
+	read[string](p, "history.back(); ''")
+	p.await("the list is where it was", "document.querySelector('.by-key')?.scrollTop === 500")
+}
+
+func testKeyLikeFilter(c cluster, p *page) {
+	c.hold("owner:alice/1", "bob")
+	c.hold("owner:bob/1", "carol")
+	c.hold("owner:carol/1", "alice")
+	p.load("#/leases?prefix=owner&find=owner:alice")
+	p.awaitTexts(".rows .key", "owner:alice/1", "owner:carol/1")
 }
 
 // The watches work, but no other request gets a response, and ten seconds pass.

@@ -3,7 +3,7 @@
 import { keyCell, nameCell, textCell } from './cells.js';
 import { h, setText } from './dom.js';
 import { choice, findField, found, prefixField } from './filters.js';
-import { counted, isolated, span, timeOfDay } from './format.js';
+import { counted, span, timeOfDay } from './format.js';
 import { go, route } from './route.js';
 import { Table } from './table.js';
 
@@ -22,8 +22,10 @@ function eventText(event) {
   return names[event.kind] ?? event.kind;
 }
 
-const ownerText = (event) =>
-  isHandoff(event) ? `${isolated(event.from)} → ${isolated(event.owner)}` : event.owner;
+const ownerCell = nameCell(
+  (event) => event.owner,
+  (event) => event.from,
+);
 
 const gapText = (event) => (event.gap === null ? '' : `${span(event.gap)}, ${event.how}`);
 
@@ -53,7 +55,7 @@ export class ActivityView {
       { name: 'time', title: 'Time', ...textCell((event) => timeOfDay(event.wallTime)) },
       { name: 'key', title: 'Key', ...keyCell },
       { name: 'event', title: 'Event', ...textCell(eventText) },
-      { name: 'owner', title: 'Owner', ...nameCell(ownerText) },
+      { name: 'owner', title: 'Owner', ...ownerCell },
       { name: 'epoch', title: 'Epoch', ...textCell((event) => event.epoch) },
       { name: 'how', title: 'Unowned for', ...textCell(gapText) },
     ],

@@ -32,7 +32,8 @@ const TICK_MS = 250;
  *
  * A view has an element and four methods. update() renders changed data, tick() redraws
  * countdowns, focus() moves to the search field, and close() frees what the view uses. A view
- * with a watch of its own has it in `watch`, so that the page can report when it is stale.
+ * with a watch of its own has it in `watch`, so that the page can report when it is stale, and
+ * says in `permissionAdvice` what the user must be allowed to read.
  */
 class App {
   #leases = null;
@@ -124,6 +125,7 @@ class App {
 
   #openView(name) {
     const views = {
+      __proto__: null, // the name comes from the URL
       leases: () =>
         new LeasesView(
           () => this.#leases,
@@ -177,7 +179,8 @@ class App {
     const watches = [this.#leases, this.#view.watch].filter(Boolean);
     showFreshness(watches, this.#status);
     showSummary(this.#status);
-    showTrouble({ watches, status: this.#status, onEnterToken: promptToken });
+    const advice = this.#view.permissionAdvice;
+    showTrouble({ watches, status: this.#status, advice, onEnterToken: promptToken });
     this.#news.show();
   }
 

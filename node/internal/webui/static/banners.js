@@ -1,5 +1,5 @@
 // The banners above the view. status is the cluster's latest status, or null before the first.
-import { isDenial } from './api.js';
+import { hasToken, isDenial } from './api.js';
 import { byId, h, replaceIfChanged, setText } from './dom.js';
 import { duration } from './format.js';
 import { isUp, leaderlessText, votersOf } from './health.js';
@@ -30,7 +30,7 @@ export function showRestore(status) {
 const NOT_RESPONDING = 'This node is not responding.';
 
 /** Explains why a watch, a Leases, is stale; '' if it is not. */
-function watchTrouble({ clock, watchState }, isNodeResponding) {
+function watchTrouble({ clock, watchState }, isNodeResponding, advice) {
   const stalled = isNodeResponding ? 'The leases are not being updated.' : NOT_RESPONDING;
   switch (watchState.kind) {
     case 'working': {
@@ -40,15 +40,17 @@ function watchTrouble({ clock, watchState }, isNodeResponding) {
     case 'silent':
       return 'No events are arriving: the node is not responding, or a proxy buffers /v1/watch.';
     case 'rejected':
-      return rejectionText(watchState.error);
+      return rejectionText(watchState.error, advice);
     default:
       return stalled;
   }
 }
 
-function rejectionText(rejection) {
-  if (rejection.status === 403) {
-    return `${rejection.message}. Enter a prefix that you have permission to read.`;
+function rejectionText(rejection, advice = 'Enter a prefix that you have permission to read.') {
+  if (rejection.status === 403) return `${rejection.message}. ${advice}`;
+  if (rejection.status === 401) {
+    const problem = hasToken() ? 'The node has rejected your token' : 'You are not signed in';
+    return `${problem} (${rejection.message}).`;
   }
   if (rejection.isFinal) return rejection.message;
   return `This node is unavailable (${rejection.message}). Retrying automatically.`;
@@ -61,11 +63,11 @@ function leaderlessTrouble(status) {
 }
 
 /** Returns {text, age, error} for the most important reason why data is stale, or null. */
-function troubleOf(watches, { latest, clock, error }) {
+function troubleOf(watches, { latest, clock, error }, advice) {
   const isNodeResponding = error === null && !clock.isStale;
   const troubles = watches
     .map((watch) => ({
-      text: watchTrouble(watch, isNodeResponding),
+      text: watchTrouble(watch, isNodeResponding, advice),
       age: watch.clock.age,
       error: watch.watchState.error,
     }))
@@ -89,10 +91,11 @@ function otherPages(status) {
 
 /**
  * Shows the banner that says why data is stale, and what the user can do. watches are the Leases
- * that the view displays, and status is the StatusPoller.
+ * that the view displays, and status is the StatusPoller. advice says what the view needs if a
+ * permission is missing.
  */
-export function showTrouble({ watches, status, onEnterToken }) {
-  const trouble = troubleOf(watches, status);
+export function showTrouble({ watches, status, advice, onEnterToken }) {
+  const trouble = troubleOf(watches, status, advice);
   const banner = byId('trouble');
   if (trouble === null) {
     replaceIfChanged(banner, '', () => []);

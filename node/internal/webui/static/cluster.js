@@ -146,7 +146,7 @@ function renderTile({ name, value, detail, isBad }) {
 }
 
 /** Returns the columns of the members table, each {title, text(member)}. */
-function columnsOf(status) {
+function columnsOf(status, priorities) {
   const { members, digests } = status;
   let newest = 0n;
   for (const member of members) {
@@ -159,19 +159,27 @@ function columnsOf(status) {
     { title: 'Role', text: (m) => m.role },
     { title: 'Health', text: (m) => healthText(m, status) },
     { title: 'Applied index', text: (m) => appliedText(m, newest) },
-    { title: 'Digest', text: (m) => (digests[m.id] ?? '').slice(0, 8) },
+    {
+      title: 'Digest',
+      text: (m) => (Object.hasOwn(digests, m.id) ? digests[m.id].slice(0, 8) : ''),
+    },
     { title: 'API address', text: (m) => m.api_addr },
     { title: 'Peer address', text: (m) => m.peer_addr },
     { title: 'Version', text: (m) => m.version },
   ];
-  if (members.some((m) => m.priority > 0)) {
-    // An unreachable member has no API address, and its priority is unknown.
-    columns.push({ title: 'Priority', text: (m) => (m.api_addr ? String(m.priority) : '') });
+  // Omit the column only if all priorities are known to be 0.
+  if (members.some((m) => priorities.get(m.id) !== 0)) {
+    columns.push({ title: 'Priority', text: (m) => priorityText(m, priorities.get(m.id)) });
   }
   if (members.some((m) => m.policy !== '')) {
     columns.push({ title: 'Policy', text: (m) => m.policy });
   }
   return columns;
+}
+
+function priorityText(member, lastKnown) {
+  if (isUp(member)) return String(member.priority);
+  return lastKnown === undefined ? 'unknown' : `${lastKnown} (last known)`;
 }
 
 /**
@@ -267,7 +275,7 @@ export class ClusterView {
   }
 
   #showMembers(status) {
-    const columns = columnsOf(status);
+    const columns = columnsOf(status, this.#poller.priorities);
     const titles = columns.map((column) => column.title);
     const ids = status.members.map((member) => member.id);
     const signature = JSON.stringify([titles, ids]);

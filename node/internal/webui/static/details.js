@@ -7,7 +7,7 @@
 import { get, post } from './api.js';
 import { confirmAction } from './dialog.js';
 import { h, replaceIfChanged, setText } from './dom.js';
-import { count, duration, isolated, span, timeOfDay } from './format.js';
+import { count, duration, isolated, span, spelled, timeOfDay } from './format.js';
 import { Leases } from './leases.js';
 import { Polled } from './polled.js';
 
@@ -46,10 +46,10 @@ export function epochsOf(entries) {
     } else if (entry.op === 'forget') {
       summary.isForgotten = true;
     } else if (entry.op === 'release' && summary.end === endings.evict) {
-      summary.endMs = entry.at_ms; // the eviction remains the reason
+      summary.endMs ??= entry.at_ms; // the eviction remains the reason
     } else if (entry.op in endings) {
       summary.end = endings[entry.op];
-      if (entry.op === 'release') summary.endMs = entry.at_ms;
+      if (entry.op === 'release') summary.endMs ??= entry.at_ms;
       if (entry.op === 'evict') summary.evictedMs ??= entry.at_ms;
       summary.by = entry.by;
     }
@@ -70,8 +70,8 @@ function statusOfEpoch({ end }, { isCurrent, isOver, isStale }) {
  */
 function heldFor({ epoch, atMs, endMs, evictedMs, end }, next, row) {
   if (atMs === null || end === endings.restore) return '';
+  if (endMs !== null) return span(endMs - atMs); // even if the key was kept beyond its release
   if (epoch === row?.epoch) return span(row.until - atMs);
-  if (endMs !== null) return span(endMs - atMs);
   if (evictedMs !== null) return `at least ${span(evictedMs - atMs)}`;
   return next?.atMs ? `at most ${span(next.atMs - atMs)}` : '';
 }
@@ -87,7 +87,7 @@ function renderWaiter({ position, owner, waited_ms: waitedMs, absent }) {
   return h(
     'li',
     { value: position },
-    h('span', { class: 'owner', dir: 'auto' }, owner),
+    h('span', { class: 'owner', dir: 'auto' }, spelled(owner)),
     h('span', { class: 'note' }, text),
   );
 }
@@ -136,7 +136,7 @@ export class Details {
       h(
         'div',
         { class: 'title' },
-        h('h2', { tabindex: -1 }, key),
+        h('h2', { tabindex: -1 }, spelled(key)),
         h(
           'button',
           {
@@ -228,11 +228,18 @@ export class Details {
     const left = row === undefined ? 0 : this.#leases.left(row); // in ms; null if unknown
     if (!isListed) return { who: '…', how: watchState.error?.message ?? 'Loading…' };
 
+    if (isHeld(row) && !clock.isStale && this.#isReleased(row)) {
+      const rest = left === null ? '' : ` for another ${duration(left)}`;
+      return {
+        who: spelled(row.owner),
+        how: `released the lease, but keeps the key taken${rest}.`,
+      };
+    }
     if (isHeld(row)) {
       let how = clock.isStale ? `held the lease ${duration(clock.age)} ago` : 'holds the lease';
       if (left !== null) how += `, with ${duration(left)} left`;
       if (row.evicted) how += '; evicted, so it cannot renew';
-      return { who: row.owner, how: `${how}.` };
+      return { who: spelled(row.owner), how: `${how}.` };
     }
 
     if (clock.isStale) return { who: 'Free', how: `As of ${duration(clock.age)} ago.` };
@@ -240,12 +247,17 @@ export class Details {
     return { who: 'Free', how: `Last held by ${isolated(row.owner)}.` };
   }
 
+  /** A listed record does not say whether it has been released with a delay, but the history does. */
+  #isReleased({ epoch, isReleased }) {
+    return isReleased || this.#history.value?.some((e) => e.epoch === epoch && e.endMs !== null);
+  }
+
   #showFacts(row) {
     const facts = [];
     if (row !== undefined) {
       facts.push(['Epoch', row.epoch]);
       if (row.session !== NO_SESSION) facts.push(['Session', row.session]);
-      facts.push(...Object.entries(row.attributes));
+      facts.push(...Object.entries(row.attributes).map((pair) => pair.map(spelled)));
     }
     replaceIfChanged(this.#facts, JSON.stringify(facts), () =>
       facts.map(([name, value]) => [h('dt', {}, name), h('dd', {}, value)]),
@@ -271,7 +283,7 @@ export class Details {
     setText(this.#historyNote, caveat);
     if (epochs === null) return;
     const rows = epochs.map((e, i) => {
-      const isCurrent = isHeld(row) && e.epoch === row.epoch;
+      const isCurrent = isHeld(row) && e.epoch === row.epoch && e.endMs === null;
       // The newest epoch comes first. Only a history from after its end can tell how it has ended.
       const isOver = i > 0 || (e.epoch === row?.epoch && row.endedAt < askedAt);
 
@@ -280,7 +292,7 @@ export class Details {
       if (e.isForgotten) status += ', state erased';
 
       const held = status === '' || isCurrent ? '' : heldFor(e, epochs[i - 1], row);
-      return [e.epoch, e.owner, timeOfDay(e.since), held, status];
+      return [e.epoch, spelled(e.owner), timeOfDay(e.since), held, status];
     });
     replaceIfChanged(this.#recentOwners, JSON.stringify(rows), () => [renderEpochs(rows)]);
   }

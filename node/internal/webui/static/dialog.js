@@ -1,5 +1,6 @@
 // Modal dialogs.
 import { h } from './dom.js';
+import { isolated } from './format.js';
 import { hasToken, Rejection, setToken } from './api.js';
 
 /** Opens a dialog. Closing it removes it and restores the focus. */
@@ -98,9 +99,15 @@ export function promptToken() {
     setToken(token);
   };
   const input = h('input', { type: 'password', id: 'token', autocomplete: 'off' });
+  const problem = h('p', { role: 'alert', class: 'problem' });
   const submit = (event) => {
     event.preventDefault();
-    use(input.value.trim());
+    const token = input.value.trim();
+    // fetch() throws for such a header, as it does for a node that is down.
+    const [stray] = /[^ -~]/u.exec(token) ?? [];
+    if (stray === undefined) return use(token);
+    problem.textContent = `The token is invalid, because it contains ${isolated(stray)} (not printable ASCII). Paste only the contents of the token file.`;
+    input.select();
   };
   const buttons = h(
     'div',
@@ -123,6 +130,7 @@ export function promptToken() {
       h('label', { for: 'token' }, 'Token'),
       input,
       h('p', { class: 'note' }, 'The token is stored only in this tab, until you close it.'),
+      problem,
       buttons,
     ),
   );

@@ -8,14 +8,15 @@ const folded = (text) => text.normalize().toLowerCase();
 
 /**
  * Filters rows by a search text, without the spaces around it. "owner:NAME" matches that owner
- * exactly. textOf(row) returns the text to search, which is cached in the row.
+ * exactly, and the keys that begin with that text. textOf(row) returns the text to search, which is cached in the row.
  */
 export function found(rows, find, textOf = leaseText) {
   const wanted = folded(find.trim());
   if (wanted === '') return rows;
   if (find.trimStart().startsWith('owner:')) {
     const owner = find.trimStart().slice('owner:'.length);
-    return rows.filter((row) => row.owner === owner || row.owner === owner.trim());
+    const isOwned = (row) => row.owner === owner || row.owner === owner.trim();
+    return rows.filter((row) => isOwned(row) || row.key?.startsWith(find.trim()));
   }
   return rows.filter((row) => (row.text ??= folded(textOf(row))).includes(wanted));
 }

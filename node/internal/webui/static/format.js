@@ -50,8 +50,35 @@ const BIDI =
 
 export const hasDirection = (text) => BIDI.test(text);
 
-/** Prepares a name for use in a sentence, whose other words it must not reorder. */
-export const isolated = (name) => (hasDirection(name) ? `\u2068${name}\u2069` : name);
+/** Matches a character that shows as nothing or as a space, or that changes how others show. */
+const INVISIBLE = /(?! )[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}\u2800]/u;
+
+/** Matches what spelled() must look at. An emoji comes first, because it can have invisible parts. */
+const SPECIAL = new RegExp(String.raw`(\p{RGI_Emoji})|["\\]|${INVISIBLE.source}`, 'gv');
+
+function escaped(character) {
+  if (character === '"' || character === '\\') return `\\${character}`;
+  const hex = character.codePointAt(0).toString(16);
+  return hex.length > 4 ? `\\U${hex.padStart(8, '0')}` : `\\u${hex.padStart(4, '0')}`;
+}
+
+/**
+ * Returns how a key, an owner or any other text of a client is shown. Every such text goes through
+ * this function, into an element that preserves spaces. A name that could pass for another is
+ * quoted and escaped, as in the CLI.
+ */
+export function spelled(name) {
+  const hasUnclearEnds = /^[ "]| $/.test(name);
+  if (!hasUnclearEnds && !INVISIBLE.test(name)) return name;
+  const text = name.replace(SPECIAL, (match, emoji) => emoji ?? escaped(match));
+  return hasUnclearEnds || /\\u/i.test(text) ? `"${text}"` : name;
+}
+
+/** Like spelled, for use in a sentence, whose other words the name must not reorder. */
+export function isolated(name) {
+  const text = spelled(name);
+  return hasDirection(text) ? `\u2068${text}\u2069` : text;
+}
 
 /** Replaces control characters, such as a line break, with their symbols. */
 export const oneLine = (text) =>

@@ -67,6 +67,7 @@ function fieldsOfRecord(record, old) {
     session: record.session,
     attributes: omitsAttributes ? old.attributes : record.attributes,
     ttl: old?.ttl ?? 0, // 0 if unknown
+    isReleased: old?.epoch === record.epoch && old.isReleased, // it can still keep the key taken
     isRenewed: false, // whether the latest event was a renewal
     isTtlLost: false, // whether the history cannot tell the TTL either
 
@@ -85,6 +86,7 @@ function fieldsAfterEvent({ event: kind, record, at_ms: atMs }, old) {
   const fields = fieldsOfRecord(record, old);
   const leftMs = record.lease_until_ms - atMs;
   if (kind === 'expired' || leftMs <= 0) fields.endedAt = performance.now();
+  if (kind === 'released') fields.isReleased = true;
   if (kind === 'acquired') {
     fields.ttl = leftMs;
     fields.grantedAt = performance.now();

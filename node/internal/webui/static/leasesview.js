@@ -27,6 +27,7 @@ const upToSlash = (key, start) => key.slice(0, key.indexOf('/', start) + 1);
  * how many prefixes an owner has.
  */
 const groupings = {
+  __proto__: null, // or "constructor" would be one
   prefixes: {
     title: 'Prefix',
     hasFreeKeys: true, // a prefix is listed even if none of its keys is held

@@ -17,8 +17,8 @@ export function memberPrefix(keyPrefix) {
 }
 
 /**
- * Returns {id, service, owner, address, tenants, state, priority} for each replica, ordered by
- * service and owner. tenants are keys.
+ * Returns {id, service, owner, address, tenants, state, priority, hasOneKey} for each replica, ordered by
+ * service and owner. tenants are keys. hasOneKey means that it can be a leader, as with --key main.
  *
  * members and leases are rows of Leases: those under memberPrefix, and those to count.
  */
@@ -36,6 +36,7 @@ export function replicasOf(members, leases) {
       tenants: tenants.get(member.owner) ?? [],
       state: stateOf(member, report),
       priority: priorityOf(report),
+      hasOneKey: Boolean(report.only_key),
     });
   }
   return replicas.sort(

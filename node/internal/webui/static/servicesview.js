@@ -2,7 +2,8 @@
 import { nameCell, textCell } from './cells.js';
 import { h, setText } from './dom.js';
 import { findField, found, prefixField } from './filters.js';
-import { count, counted } from './format.js';
+import { count, counted, isolated, spelled } from './format.js';
+import { Leaders } from './leaders.js';
 import { MAX_LEASES } from './leaserows.js';
 import { Leases } from './leases.js';
 import { go, route } from './route.js';
@@ -22,6 +23,7 @@ export class ServicesView {
   #onChange;
   #members = null;
   #watchedPrefix = null;
+  #leaders = new Leaders(() => this.#onChange());
   #find = findField('Find a service, replica or tenant');
   #prefix = prefixField();
   #count = h('p', { class: 'count' });
@@ -35,8 +37,12 @@ export class ServicesView {
       { name: 'key', title: 'Service', ...nameCell((row) => row.service) },
       { name: 'owner', title: 'Replica', ...nameCell((row) => row.owner) },
       { name: 'number', title: 'Tenants', ...textCell((row) => count(row.tenants.length)) },
-      { name: 'state', title: 'State', ...textCell(stateText) },
-      { name: 'address', title: 'Address', ...textCell((row) => row.address) },
+      {
+        name: 'state',
+        title: 'State',
+        ...textCell((row) => stateText(row, this.#leaders.roleOf(row))),
+      },
+      { name: 'address', title: 'Address', ...textCell((row) => spelled(row.address)) },
     ],
   });
 
@@ -52,6 +58,14 @@ export class ServicesView {
     return this.#members;
   }
 
+  get permissionAdvice() {
+    const { prefix } = route();
+    if (prefix === '') {
+      return 'Enter the prefix of a service, NAME/. This view reads "NAME/*" and "replicas/NAME/*".';
+    }
+    return `This view needs permission to read both "${isolated(prefix)}*" and "${isolated(memberPrefix(prefix))}*".`;
+  }
+
   focus() {
     this.#find.focus();
     this.#find.select();
@@ -62,8 +76,10 @@ export class ServicesView {
     this.#table.close();
   }
 
-  /** This view has no countdowns to redraw. */
-  tick() {}
+  /** Drawing the roles is what makes them poll. */
+  tick() {
+    this.#table.draw();
+  }
 
   update() {
     const { find, prefix } = route();
@@ -74,12 +90,15 @@ export class ServicesView {
     const leases = this.#leases();
     const isLoaded = this.#members.isListed && leases.isListed;
     const replicas = isLoaded ? replicasOf(this.#members.visible(), leases.visible()) : [];
-    const rows = found(replicas, find, searchText);
+    this.#leaders.update(replicas);
+    const rows = foundReplicas(replicas, find);
     this.#table.show(rows, null);
 
     const { error } = this.#members.watchState;
     if (error) {
       setText(this.#count, `Cannot list replicas: ${error.message}`);
+    } else if (this.#leaders.problem !== '') {
+      setText(this.#count, `Cannot read who leads: ${this.#leaders.problem}`);
     } else {
       setText(this.#count, isLoaded ? summaryOf(rows, leases) : 'Loading…');
     }
@@ -87,7 +106,9 @@ export class ServicesView {
     const isFiltered = find !== '' || prefix !== '';
     const noServices =
       'No services. Each "leasenode proxy" appears here once its application is healthy.';
-    setText(this.#empty.firstChild, isFiltered ? 'No matching replicas.' : noServices);
+    const noMatches =
+      'No matching replicas. A tenant is found by its whole name, while it is held.';
+    setText(this.#empty.firstChild, isFiltered ? noMatches : noServices);
     this.#empty.hidden = rows.length > 0 || !isLoaded;
   }
 
@@ -102,12 +123,23 @@ export class ServicesView {
   }
 }
 
-function searchText({ service, owner, address, tenants }) {
-  return [service, owner, address, ...tenants].join('\n');
+/**
+ * Filters replicas by a search text. Only the whole name of a tenant matches, with or without its
+ * service, because a row does not show which of its tenants has matched.
+ */
+function foundReplicas(replicas, find) {
+  const names = new Set([find, find.trim()]);
+  const hasTenant = ({ service, tenants }) =>
+    [...names].some((name) => tenants.includes(name) || tenants.includes(`${service}/${name}`));
+  const textOf = ({ service, owner, address }) => `${service}\n${owner}\n${address}`;
+  const byText = new Set(found(replicas, find, textOf));
+  return replicas.filter((replica) => byText.has(replica) || hasTenant(replica));
 }
 
-function stateText({ state, priority }) {
-  return priority ? `${state}, ${priority}` : state;
+/** A role replaces "serving", which is not true of a standby. */
+function stateText({ state, priority }, role) {
+  const health = role !== '' && state === 'serving' ? '' : isolated(state);
+  return [role, health, priority].filter(Boolean).join(', ');
 }
 
 function summaryOf(replicas, leases) {

@@ -2,7 +2,7 @@
 import { nameCell, textCell } from './cells.js';
 import { h, setText } from './dom.js';
 import { findField, found } from './filters.js';
-import { count, counted, duration } from './format.js';
+import { count, counted, duration, spelled } from './format.js';
 import { go, route } from './route.js';
 import { OVERDUE_SHARE } from './sessions.js';
 import { Table } from './table.js';
@@ -36,7 +36,7 @@ export class SessionsView {
       { name: 'owner', title: 'Owner', ...nameCell((row) => row.owner) },
       { name: 'number', title: 'Leases', ...textCell((row) => count(row.leases)) },
       { name: 'left', title: 'Time left', ...textCell(leftText) },
-      { name: 'identity', title: 'Identity', ...textCell((row) => row.identity || '–') },
+      { name: 'identity', title: 'Identity', ...textCell((row) => spelled(row.identity) || '–') },
     ],
   });
 

@@ -1,5 +1,6 @@
 import { get, reportIfDenied } from './api.js';
 import { ClusterClock } from './clock.js';
+import { isUp } from './health.js';
 
 /** The status polling interval after an error, or while there is no leader. */
 const STATUS_RETRY_MS = 1000;
@@ -13,6 +14,7 @@ export class StatusPoller {
   latest = null; // the latest status that was read
   error = null; // of the latest attempt
   clock = new ClusterClock();
+  priorities = new Map(); // the last known one of each member, because only one that is up reports it
   #handlers;
   #timer = 0;
   #isClosed = false;
@@ -36,6 +38,7 @@ export class StatusPoller {
       if (this.#isClosed) return;
       this.clock.set(this.latest.now_ms);
       this.error = null;
+      for (const m of this.latest.members.filter(isUp)) this.priorities.set(m.id, m.priority);
       if (before !== null) this.#handlers.onReplaced(before, this.latest);
     } catch (error) {
       this.error = error;

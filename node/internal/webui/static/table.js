@@ -14,6 +14,9 @@ const DEFAULT_ROW_HEIGHT = 32;
 
 let tableCount = 0;
 
+/** By label, where each table was when the user left it: {filters, scrollTop}. */
+const positions = new Map();
+
 /** Returns a unique prefix for the IDs of a table's elements. */
 function newTableName() {
   tableCount++;
@@ -27,6 +30,7 @@ function newTableName() {
  */
 export class Table {
   element;
+  #label;
   #columns;
   #open;
   #mark;
@@ -38,6 +42,7 @@ export class Table {
   #selectedId = null; // the row whose details are open
   #scrollToId = null; // a newly selected row, until it has loaded and been scrolled to
   #filters = ''; // those of the route, as a string to compare
+  #returnTo = 0; // the earlier scroll position, until the rows there have loaded
   #pressedRow = null; // the row under the pointer when its button went down
   #rowHeight = 0; // of a row, in pixels; 0 until it is measured
   #frame = 0;
@@ -47,6 +52,7 @@ export class Table {
   });
 
   constructor({ label, kind, columns, open, mark = () => '' }) {
+    this.#label = label;
     this.#columns = columns;
     this.#open = open;
     this.#mark = mark;
@@ -74,6 +80,8 @@ export class Table {
   }
 
   close() {
+    const scrollTop = this.element.scrollTop || this.#returnTo;
+    positions.set(this.#label, { filters: this.#filters, scrollTop });
     this.#resizes.disconnect();
     cancelAnimationFrame(this.#frame);
   }
@@ -83,7 +91,12 @@ export class Table {
     this.#rows = rows;
     const { prefix, find, show, events } = route();
     const filters = JSON.stringify([prefix, find, show, events]);
-    if (filters !== this.#filters) this.element.scrollTop = 0; // to the first result
+    if (filters !== this.#filters) {
+      const earlier = positions.get(this.#label);
+      positions.delete(this.#label);
+      this.#returnTo = earlier?.filters === filters ? earlier.scrollTop : 0;
+      this.element.scrollTop = 0; // to the first result
+    }
     this.#filters = filters;
     if (selectedId !== this.#selectedId) this.#scrollToId = selectedId;
     this.#selectedId = selectedId;
@@ -103,6 +116,7 @@ export class Table {
     this.element.setAttribute('aria-rowcount', this.#rows.length + 1);
     this.#body.hidden = this.#rows.length === 0;
     this.#body.style.height = `${this.#rows.length * height}px`;
+    if (this.#returnTo > 0) this.#scrollBack();
     if (this.#scrollToId) this.#reveal();
 
     // Line i shows row first + i, up to but excluding row `end`. Missing lines are added, and spare
@@ -127,6 +141,13 @@ export class Table {
     } else {
       this.element.setAttribute('aria-activedescendant', activeLineId);
     }
+  }
+
+  /** Returns to the earlier position once its rows are there, unless the user has scrolled since. */
+  #scrollBack() {
+    if (this.#rows.length * this.#rowHeight < this.#returnTo) return;
+    if (this.element.scrollTop === 0) this.element.scrollTop = this.#returnTo;
+    this.#returnTo = 0;
   }
 
   /** Scrolls the selected row to the middle, unless it is already in view. */

@@ -28,6 +28,7 @@ const SOON_MS = 3000;
 export function isExpiring(leases, row) {
   if (row.endedAt !== undefined) return false;
   if (row.evicted) return true;
+  if (row.isReleased) return false; // no renewal is due
   const session = leases.sessionOf(row);
   if (session === undefined) return isExpiringByItself(leases, row);
 
@@ -52,7 +53,7 @@ const lacksTtl = (row) => row.session === NO_SESSION && row.ttl === 0;
 
 /** Whether the page knows too little about a held lease to rule out that it is expiring. */
 export function isUnchecked(leases, row) {
-  if (row.endedAt !== undefined || isExpiring(leases, row)) return false;
+  if (row.endedAt !== undefined || row.isReleased || isExpiring(leases, row)) return false;
   return leases.left(row) === null || lacksTtl(row);
 }
 
@@ -73,12 +74,14 @@ function statusOf(leases, row) {
   const isStandalone = row.session === NO_SESSION;
   const hasKnownSession = session !== undefined;
   const isKeptAlive = isStandalone ? row.isRenewed : hasKnownSession;
-  if (isKeptAlive && !isExpiring(leases, row)) return { state: 'renewing', left, ttl };
+  if (isKeptAlive && !row.isReleased && !isExpiring(leases, row))
+    return { state: 'renewing', left, ttl };
   return { state: left === null ? 'held' : 'countdown', left, ttl };
 }
 
 function textOf({ state, left, ttl }, row) {
   if (state === 'free') return 'free';
+  if (row.isReleased) return left === null ? 'released' : `released, ${duration(left)}`;
   const prefix = row.evicted ? 'evicted, ' : '';
   if (state === 'renewing') return `${prefix}renewing, TTL ${duration(ttl)}`;
   if (state === 'held') return `${prefix}held`;

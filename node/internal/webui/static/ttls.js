@@ -70,6 +70,7 @@ export class TtlFinder {
 async function findTtl(row) {
   const { entries } = await get('v1/history', { key: row.key, page_size: 1000 });
   if (row.ttl > 0) return;
+  row.isReleased ||= entries.some(({ epoch, op }) => epoch === row.epoch && op === 'release');
   const latest = entries.findLast(
     ({ epoch, op }) => epoch === row.epoch && (op === 'acquire' || op === 'renew'),
   );
