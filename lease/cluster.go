@@ -35,7 +35,7 @@ type RolledBackError struct {
 
 func (e *RolledBackError) Error() string {
 	return fmt.Sprintf("cluster %s was rolled back from log index %d to %d, and may grant epochs twice: "+
-		"save a backup, and restore it into a new cluster",
+		"save a backup, and restore it into a new cluster (leasenode init --restore)",
 		e.ClusterID, e.Seen, e.Index)
 }
 

@@ -104,6 +104,10 @@ func TestErrorMessagesGiveCauseAndRemedy(t *testing.T) {
 			&lease.FencedError{Reason: lease.ReasonLost, Cause: lease.CauseRolledBack},
 			[]string{"acquire it again after the cluster is restored"},
 		},
+		"rolled back": {
+			&lease.RolledBackError{ClusterID: "c1", Seen: 9, Index: 4},
+			[]string{"c1", "from log index 9 to 4", "leasenode init --restore"},
+		},
 		"closed": {
 			&lease.FencedError{Reason: lease.ReasonClosed, Cause: lease.CauseClosed, Key: "the/key", Epoch: 7},
 			[]string{`"the/key" at epoch 7 is no longer held`, "holder_closed", "without releasing it"},

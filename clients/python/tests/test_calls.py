@@ -293,7 +293,7 @@ class IdentityTest(unittest.TestCase):
         late = self.send("A", 2)
         late()
         early()
-        self.assertRaisesRegex(leasenode.LeaseError, "into a new cluster", self.send("A", 1))
+        self.assertRaisesRegex(leasenode.LeaseError, "init --restore", self.send("A", 1))
 
     def test_forked_child_detects_a_rollback_since_the_fork(self):
         self.send("A", 2)()

@@ -189,7 +189,7 @@ export class RolledBackError extends LeaseError {
   ) {
     super(
       'ROLLED_BACK',
-      `cluster ${clusterId} was rolled back from log index ${seen} to ${index} and may repeat epochs: save a backup, and restore it into a new cluster`,
+      `cluster ${clusterId} was rolled back from log index ${seen} to ${index} and may repeat epochs: save a backup, and restore it into a new cluster (leasenode init --restore)`,
     );
   }
 }

@@ -100,7 +100,7 @@ test('real clusters', async (t) => {
       rmSync(dir, { recursive: true });
       renameSync(`${dir}.copy`, dir);
     });
-    await assert.rejects(holder.acquire('lost/0'), /RolledBackError: .* into a new cluster/);
+    await assert.rejects(holder.acquire('lost/0'), /RolledBackError: .*leasenode init --restore/);
     assert.deepEqual(
       signals.map(({ reason }) => reason?.fenceCause),
       ['rolled_back', 'rolled_back'],

@@ -74,7 +74,7 @@ class Identity:
         if 0 < index < index_before_send and not pin.rollback:
             pin.rollback = (
                 f"cluster {pin.id} was rolled back from log index {index_before_send} to {index}: "
-                "save a backup, and restore it into a new cluster"
+                "save a backup, and restore it into a new cluster (leasenode init --restore)"
             )
             for notify in self.on_rollback:
                 notify()
