@@ -272,3 +272,23 @@ class HolderTest(Case):
 
         with self.fails("FORBIDDEN"):
             self.holder.run(self.key, work, reacquire=True)
+
+
+class FrozenTimeTest(Case):
+    """Replaces the same clock as freezegun."""
+
+    def test_holder_renews(self):
+        holder = leasenode.Holder(self.client, ttl=TTL)
+        with mock.patch("time.monotonic", lambda: 1.6e9):
+            lease = holder.acquire(self.key)
+            self.suspend(TTL / 2)
+            for _ in range(WAIT_TIMEOUT * 100):  # eventually() needs the frozen clock
+                if lease.remaining > TTL / 2 or lease.wait(0.01):
+                    break
+            self.assertGreater(lease.remaining, TTL / 2)
+
+    def test_call_times_out(self):
+        self.disconnect()
+        client = self.connect(self.proxy_url, timeout=0.1)
+        with mock.patch("time.monotonic", lambda: 1.6e9), self.fails("UNAVAILABLE"):
+            client.get(self.key)

@@ -10,6 +10,7 @@ import {
 import { result } from './convert.js';
 import type { LeaseError } from './errors.js';
 import { randomHex } from './hex.js';
+import { realTime } from './realtime.js';
 import type { Request } from './transport.js';
 import type { Result } from './types.js';
 
@@ -42,7 +43,7 @@ export class AcquireRequest implements Request<Result> {
   cause: LeaseError | undefined;
   /** False if the caller has chosen the ID. */
   readonly canReplaceId: boolean;
-  /** When the request was created, from `performance.now()`. */
+  /** When the request was created, from `realTime.now()`. */
   readonly began: number;
 
   /** Throws an InvalidError if a field is invalid. */
@@ -56,7 +57,7 @@ export class AcquireRequest implements Request<Result> {
     };
     this.operation = `acquire ${JSON.stringify(key)}`;
     this.canReplaceId = requestId === undefined;
-    this.began = performance.now();
+    this.began = realTime.now();
   }
 
   get mayBeGranted(): boolean {
@@ -77,7 +78,7 @@ export class AcquireRequest implements Request<Result> {
    * highest `waited_ms`, which is the newest.
    */
   pollBody(ms: number): Record<string, unknown> {
-    const waitedMs = Math.min(maxWaitedMs, Math.floor(performance.now() - this.began));
+    const waitedMs = Math.min(maxWaitedMs, Math.floor(realTime.now() - this.began));
     return { ...this.body, wait_ms: ms, waited_ms: waitedMs };
   }
 }

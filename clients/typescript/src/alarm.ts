@@ -1,3 +1,4 @@
+import { realTime, type Timer } from './realtime.js';
 import { maxSleepMs } from './timing.js';
 
 interface AlarmOptions {
@@ -12,7 +13,7 @@ interface AlarmOptions {
  */
 export class Alarm {
   readonly #options: AlarmOptions;
-  #timer: ReturnType<typeof setTimeout> | undefined;
+  #timer: Timer | undefined;
 
   constructor(options: AlarmOptions) {
     this.#options = options;
@@ -22,11 +23,11 @@ export class Alarm {
   schedule(): void {
     this.cancel();
     const sleepMs = Math.max(0, Math.min(maxSleepMs, this.#options.leftMs()));
-    this.#timer = setTimeout(() => this.#check(), sleepMs);
+    this.#timer = realTime.setTimeout(() => this.#check(), sleepMs);
   }
 
   cancel(): void {
-    clearTimeout(this.#timer);
+    realTime.clearTimeout(this.#timer);
   }
 
   #check(): void {

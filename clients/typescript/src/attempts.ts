@@ -1,6 +1,7 @@
+import { realTime } from './realtime.js';
 import type { Transport } from './transport.js';
 
-/** Sorts before every reading of `performance.now()`. */
+/** Sorts before every reading of `realTime.now()`. */
 const neverTried = -1;
 
 /** One HTTP request to one endpoint. */
@@ -21,7 +22,7 @@ export interface Attempt {
  */
 export class Attempts {
   readonly #transport: Transport;
-  readonly #began = performance.now();
+  readonly #began = realTime.now();
   /** After that, there is no time to try every pooled connection, all of which may be dead. */
   readonly #patienceMs: number;
   /** The open attempts, each with a promise that resolves when its outcome has been handled. */
@@ -72,7 +73,7 @@ export class Attempts {
   /** Whether to use a new connection. If `node` is busy, no endpoint has responded. */
   distrustsPool(node: string): boolean {
     const busy = this.#busyNodes;
-    const isLate = performance.now() - this.#began >= this.#patienceMs;
+    const isLate = realTime.now() - this.#began >= this.#patienceMs;
     return busy.includes(node) || (busy.length > 0 && isLate);
   }
 
@@ -102,6 +103,6 @@ export class Attempts {
     // A busy endpoint gets another attempt after a while. With HTTP/1.1, the new attempt needs its
     // own connection, which behind a load balancer may reach another node.
     const redialMs = Math.min(this.#transport.endpoints.redialMs, this.#patienceMs);
-    return performance.now() - this.#triedAt.get(node)! >= Math.max(redialMs, hedgeDelayMs);
+    return realTime.now() - this.#triedAt.get(node)! >= Math.max(redialMs, hedgeDelayMs);
   }
 }

@@ -5,6 +5,7 @@
 
 import { isUnserved, type LeaseError } from './errors.js';
 import { settled } from './limit.js';
+import { realTime, type Timer } from './realtime.js';
 
 /** Renewals are urgent. Rejected acquires and background work can use only spare tokens. */
 const priorities = ['urgent', 'normal', 'spare'] as const;
@@ -72,7 +73,7 @@ export class Budget {
   /** The tokens in a row that urgent requests got while a normal one waited. */
   #urgentRun = 0;
   /** Runs only while a caller is queued, so it keeps no idle process alive. */
-  #timer: ReturnType<typeof setTimeout> | undefined;
+  #timer: Timer | undefined;
 
   /** Calls `onToken` with a token, possibly at once. If it is queued, it keeps its place. */
   enqueue(onToken: () => void, priority: Priority = 'normal'): void {
@@ -86,7 +87,7 @@ export class Budget {
   dequeue(onToken: () => void): boolean {
     const wasQueued = priorities.some((priority) => this.#queues[priority].delete(onToken));
     if (!this.#hasBacklog) {
-      clearTimeout(this.#timer);
+      realTime.clearTimeout(this.#timer);
     }
     return wasQueued;
   }
@@ -105,7 +106,7 @@ export class Budget {
    * rejected acquires, whose backlog would otherwise starve it.
    */
   takeSpare(tokens: number): boolean {
-    const isLow = this.#bucket.tokens(performance.now()) < spareLevel - 1;
+    const isLow = this.#bucket.tokens(realTime.now()) < spareLevel - 1;
     if (isLow || this.#queues.urgent.size > 0 || this.#queues.normal.size > 0) {
       return false;
     }
@@ -125,8 +126,8 @@ export class Budget {
   /** Credits an attempt that has ended with a result or with `error`, if it made progress. */
   earn(error: LeaseError | undefined, { paid }: { paid: boolean }): void {
     if (!error || showsCapacity(error)) {
-      this.#bucket.earn(performance.now(), { paid, backlog: this.#hasBacklog });
-      queueMicrotask(() => this.#handOut()); // after the caller has handled the outcome
+      this.#bucket.earn(realTime.now(), { paid, backlog: this.#hasBacklog });
+      realTime.queueMicrotask(() => this.#handOut()); // after the caller has handled the outcome
     }
   }
 
@@ -135,16 +136,16 @@ export class Budget {
   }
 
   #take(): void {
-    this.#bucket.take(performance.now(), { jitter: 0.8 + Math.random() / 2 });
+    this.#bucket.take(realTime.now(), { jitter: 0.8 + Math.random() / 2 });
   }
 
   #handOut(): void {
     while (this.#hasBacklog) {
-      clearTimeout(this.#timer);
+      realTime.clearTimeout(this.#timer);
       let priority = priorities.find((each) => this.#queues[each].size > 0)!;
-      const delayMs = this.#bucket.readyAt(priority) - performance.now();
+      const delayMs = this.#bucket.readyAt(priority) - realTime.now();
       if (delayMs > 0) {
-        this.#timer = setTimeout(() => this.#handOut(), Math.ceil(delayMs));
+        this.#timer = realTime.setTimeout(() => this.#handOut(), Math.ceil(delayMs));
         return;
       }
       const overtakes = priority === 'urgent' && this.#queues.normal.size > 0;

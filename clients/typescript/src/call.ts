@@ -3,6 +3,7 @@ import type { Priority } from './budget.js';
 import { CallOutcome } from './calloutcome.js';
 import { OutcomeUnknownError, isUnserved, type LeaseError } from './errors.js';
 import { Limit, untilAborted } from './limit.js';
+import { realTime, type Timer } from './realtime.js';
 import { lingerHedgeMs, minAttemptMs, type HedgePolicy } from './retry.js';
 import type { Request, Transport } from './transport.js';
 import { noResponseError } from './unanswered.js';
@@ -36,14 +37,14 @@ export class Call<T> {
   /** The caller's timeout and abort signal. */
   readonly #callerLimit: Limit;
   readonly #reportIntervalMs: number;
-  readonly #began = performance.now();
+  readonly #began = realTime.now();
   readonly #finished = new AbortController();
   /** Cancels the open attempts when `#callerLimit` ends or `#finish` is called. */
   readonly #attemptsLimit: Limit;
   readonly #attempts: Attempts;
   readonly #outcome: CallOutcome<T>;
   /** Runs the call's next step: a hedge or the finish. Only one step is ever planned. */
-  #timer: ReturnType<typeof setTimeout> | undefined;
+  #timer: Timer | undefined;
 
   constructor(transport: Transport, request: Request<T>, limit: Limit) {
     this.#transport = transport;
@@ -58,7 +59,7 @@ export class Call<T> {
 
   /** Sends the request until a node serves it or the limit ends. */
   async run(): Promise<T> {
-    const reports = setInterval(() => this.#reportDelay(), this.#reportIntervalMs);
+    const reports = realTime.setInterval(() => this.#reportDelay(), this.#reportIntervalMs);
     if (this.#request.cause) {
       this.#requestAttempt();
     } else {
@@ -69,8 +70,8 @@ export class Call<T> {
     await untilAborted(this.#attemptsLimit.signal);
     this.#transport.budget.dequeue(this.#onToken);
     await this.#attempts.allHandled(); // canceling them can make the outcome unknown
-    clearInterval(reports);
-    clearTimeout(this.#timer);
+    realTime.clearInterval(reports);
+    realTime.clearTimeout(this.#timer);
     this.#attemptsLimit.end();
 
     return this.#outcome.valueOrThrow(this.#callerLimit);
@@ -98,8 +99,8 @@ export class Call<T> {
 
   /** Sets the call's one timer, and so replaces whatever was planned. */
   #schedule(ms: number, step: () => void): void {
-    clearTimeout(this.#timer);
-    this.#timer = setTimeout(step, Math.ceil(ms));
+    realTime.clearTimeout(this.#timer);
+    this.#timer = realTime.setTimeout(step, Math.ceil(ms));
   }
 
   /** Adds an attempt, because the open ones have had no response for a hedge delay. */
@@ -112,7 +113,7 @@ export class Call<T> {
 
   /** Queues for the token of a retry or a hedge, if one is allowed. */
   #requestAttempt(): void {
-    clearTimeout(this.#timer);
+    realTime.clearTimeout(this.#timer);
     if (this.#attempts.openCount > 0) {
       this.#schedule(this.#hedgeDelay, () => this.#hedge());
     }
@@ -149,7 +150,7 @@ export class Call<T> {
     // An endpoint is "silent" if it has left a request unanswered that another endpoint then
     // served. Early in the call, an attempt there would probably waste a hedge delay. Later, it may
     // be the only endpoint that works.
-    const isEarlyInCall = performance.now() - this.#began < this.#transport.endpoints.redialMs;
+    const isEarlyInCall = realTime.now() - this.#began < this.#transport.endpoints.redialMs;
     return isEarlyInCall
       ? this.#attempts.nextEndpointAvoidingSilent(this.#hedgeDelay)
       : this.#attempts.nextEndpoint(this.#hedgeDelay);
@@ -157,7 +158,7 @@ export class Call<T> {
 
   /** Sends an attempt, and plans a hedge. */
   #start(node: string, { paid }: { paid: boolean }): void {
-    const attempt = { node, began: performance.now(), paid };
+    const attempt = { node, began: realTime.now(), paid };
     const request = { ...this.#request, paid, fresh: this.#attempts.distrustsPool(node) };
     const response = this.#transport.send(node, request, this.#attemptsLimit.signal);
     const handled = response.then(
@@ -186,7 +187,7 @@ export class Call<T> {
    * earlier attempt whose endpoint was already overdue, later calls try that endpoint last.
    */
   #measure(attempt: Attempt): void {
-    this.#hedges.observe(performance.now() - attempt.began);
+    this.#hedges.observe(realTime.now() - attempt.began);
     for (const other of this.#attempts.open) {
       if (other.began < attempt.began) {
         this.#transport.endpoints.overtaken(other.node, attempt.node);
@@ -221,12 +222,12 @@ export class Call<T> {
     } else if (this.#outcome.isConclusivelyRejected) {
       // With an error such as "the key is held", the node has judged the request itself. Give the
       // open attempts only as much time as this one took, plus a hedge delay.
-      const latency = performance.now() - attempt.began;
+      const latency = realTime.now() - attempt.began;
       this.#schedule(latency + this.#hedgeDelay, () => this.#finish());
     } else {
       // An error such as "overloaded" says nothing about the open attempts. Wait for them until
       // the caller's limit, without the planned hedge or retry.
-      clearTimeout(this.#timer);
+      realTime.clearTimeout(this.#timer);
     }
   }
 
@@ -264,7 +265,7 @@ export class Call<T> {
   #reportDelay(): void {
     let error = this.#outcome.bestError;
     for (const { node, began } of this.#attempts.open) {
-      if (!error || performance.now() - began >= this.#reportIntervalMs) {
+      if (!error || realTime.now() - began >= this.#reportIntervalMs) {
         error = noResponseError(this.#request, node, 'no response yet');
         this.#transport.warnings.failed(node, error);
       }

@@ -1,4 +1,5 @@
 import { builtin, nodeProcess } from './node.js';
+import { realTime } from './realtime.js';
 
 /** A monotonic clock in milliseconds. Only differences between readings are meaningful. */
 export type Clock = () => number;
@@ -15,10 +16,10 @@ const sleepMs = 250;
  * early.
  */
 export function systemClock(): Clock {
-  const fine = () => performance.now();
+  const fine = () => realTime.now();
   const os = builtin('node:os');
   if (!os) {
-    return withWallClock(fine, () => Date.now());
+    return withWallClock(fine, () => realTime.wallNow());
   }
   if (nodeProcess().platform === 'darwin') {
     // On macOS performance.now() includes sleep, and the time since boot follows the wall clock.

@@ -1,6 +1,7 @@
 import { configureTimer, type Limit } from './limit.js';
 import { sharedLookup } from './lookup.js';
 import { builtin, type Agent, type IncomingMessage, type Socket } from './node.js';
+import { realTime } from './realtime.js';
 
 /** A function compatible with the global `fetch`. */
 export type Fetch = (url: string, init: RequestInit) => Promise<Response>;
@@ -153,7 +154,7 @@ export class Connections {
    * shorten that timeout.
    */
   async longRead<T>(limit: Limit, reading: Promise<T>): Promise<T> {
-    this.#longReads.set(limit, performance.now());
+    this.#longReads.set(limit, realTime.now());
     if (this.pooled && this.#longReads.size >= manyLongReads) {
       this.onManyLongReads?.(this.#longReads.size);
     }
@@ -170,7 +171,7 @@ export class Connections {
    * connections to be dead, the long reads from before `began` time out after `graceMs`.
    */
   served({ began, fresh, graceMs }: { began: number; fresh: boolean; graceMs: number }): void {
-    const now = performance.now();
+    const now = realTime.now();
     if (!fresh && now - began >= slowResponseMs) {
       this.#slowResponseAt = now;
     }
@@ -216,7 +217,10 @@ function retire(agent: Agent | undefined): void {
 
 function runInBackground(socket: Socket): void {
   socket.unref(); // until the pool uses it for another request
-  const timer = setTimeout(() => socket.connecting && socket.destroy(), backgroundConnectMs);
+  const timer = realTime.setTimeout(
+    () => socket.connecting && socket.destroy(),
+    backgroundConnectMs,
+  );
   configureTimer(timer, { keepAlive: false });
 }
 

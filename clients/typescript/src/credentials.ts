@@ -1,6 +1,6 @@
 import { checkNames } from './check.js';
 import { InvalidError } from './errors.js';
-import { settled } from './limit.js';
+import { settled, timeoutSignal } from './limit.js';
 import { builtin } from './node.js';
 import { certificates, plainText, privateKey } from './pem.js';
 
@@ -135,7 +135,7 @@ function reloading<T>({ field, paths, warn }: Files, parse: (texts: Texts) => T)
   };
 
   return async () => {
-    sharedReload ??= settled(reload(), AbortSignal.timeout(maxReadMs));
+    sharedReload ??= settled(reload(), timeoutSignal(maxReadMs));
     await sharedReload;
     return latest!.value;
   };

@@ -1,4 +1,5 @@
 import { Health } from './health.js';
+import { realTime } from './realtime.js';
 
 /** Multiplied by the number of configured endpoints, this gives `redialMs`: 1.5 s for three. */
 const redialIntervalMs = 500;
@@ -139,11 +140,11 @@ export class Endpoints {
    */
   takeRedial(url: string): boolean {
     const health = this.#healthOf(url);
-    const tooSoon = health.unhealthyMs < this.redialMs || performance.now() < health.redialAt;
+    const tooSoon = health.unhealthyMs < this.redialMs || realTime.now() < health.redialAt;
     if (tooSoon || [...this.#members.values()].includes(url)) {
       return false;
     }
-    health.redialAt = performance.now() + Math.min(health.unhealthyMs, maxRedialIntervalMs);
+    health.redialAt = realTime.now() + Math.min(health.unhealthyMs, maxRedialIntervalMs);
     return true;
   }
 
@@ -155,7 +156,7 @@ export class Endpoints {
     if (this.configured.length >= 3 || [...this.#members.values()].includes(url)) {
       return false;
     }
-    const now = performance.now();
+    const now = realTime.now();
     this.#renewalRedial ??= { since: now, dueAt: now + minRedialIntervalMs };
     if (now < this.#renewalRedial.dueAt) {
       return false;

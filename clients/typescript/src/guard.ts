@@ -6,6 +6,7 @@ import {
   type RolledBackError,
 } from './errors.js';
 import type { Expectation, Identity } from './identity.js';
+import { realTime } from './realtime.js';
 import type { Warnings } from './warnings.js';
 
 export interface GuardOptions {
@@ -77,6 +78,6 @@ export class ClusterGuard {
   report(error: WrongClusterError | RolledBackError, node: string): void {
     this.#warnings.rejected(node, error);
     // In a microtask, an exception from the callback cannot change the attempt's outcome.
-    queueMicrotask(() => this.#onClusterError(error, node));
+    realTime.queueMicrotask(() => this.#onClusterError(error, node));
   }
 }

@@ -1,3 +1,5 @@
+import { realTime } from './realtime.js';
+
 /**
  * How well an endpoint responds. An "attempt" is one request to one endpoint. The endpoint "serves"
  * it by returning a result or a definite error, which makes the endpoint healthy again.
@@ -20,7 +22,7 @@ export class Health {
   }
 
   get unhealthyMs(): number {
-    return this.#state === 'healthy' ? 0 : performance.now() - this.#suspectedAt;
+    return this.#state === 'healthy' ? 0 : realTime.now() - this.#suspectedAt;
   }
 
   /** Records that the endpoint has returned a result or a definite error. */
@@ -32,7 +34,7 @@ export class Health {
   suspect(): void {
     if (this.#state === 'healthy') {
       this.#state = 'suspect';
-      this.#suspectedAt = performance.now();
+      this.#suspectedAt = realTime.now();
     }
   }
 

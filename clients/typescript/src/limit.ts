@@ -1,5 +1,7 @@
 // Helpers for timeouts and cancellation.
 
+import { realTime, type Timer } from './realtime.js';
+
 /** How long after a timeout a response that has already arrived can still be read. */
 const lateResponseMs = 5;
 
@@ -12,7 +14,7 @@ export class Limit {
   #until = Infinity;
   readonly #parents: AbortSignal[];
   readonly #unsubscribes: (() => void)[];
-  #timer: ReturnType<typeof setTimeout> | undefined;
+  #timer: Timer | undefined;
 
   constructor(ms: number, ...parents: (AbortSignal | undefined)[]) {
     this.signal = this.#controller.signal;
@@ -25,14 +27,14 @@ export class Limit {
   /** Moves the timeout to `ms` from now, unless it is earlier. */
   shorten(ms: number): void {
     if (!this.signal.aborted && ms < this.leftMs) {
-      this.#until = performance.now() + ms;
-      clearTimeout(this.#timer);
+      this.#until = realTime.now() + ms;
+      realTime.clearTimeout(this.#timer);
       // After an event loop stall, timers run before pending I/O. The second timer lets responses
       // that have already arrived be read.
       const expire = () =>
         this.#controller.abort(new Error(`no response within ${Math.ceil(ms)} ms`));
-      this.#timer = setTimeout(() => {
-        this.#timer = setTimeout(expire, lateResponseMs);
+      this.#timer = realTime.setTimeout(() => {
+        this.#timer = realTime.setTimeout(expire, lateResponseMs);
       }, ms);
     }
   }
@@ -47,12 +49,12 @@ export class Limit {
 
   /** The time until the timeout. */
   get leftMs(): number {
-    return this.signal.aborted ? 0 : Math.max(0, this.#until - performance.now());
+    return this.signal.aborted ? 0 : Math.max(0, this.#until - realTime.now());
   }
 
   /** Stops the timer and stops following the parents. It does not abort the signal. */
   end(): void {
-    clearTimeout(this.#timer);
+    realTime.clearTimeout(this.#timer);
     this.#unsubscribes.forEach((unsubscribe) => unsubscribe());
   }
 }
@@ -99,7 +101,7 @@ export async function unlessAborted<T>(promise: Promise<T>, signal: AbortSignal)
 
 /** Sets whether `timer` keeps a Node.js process alive. */
 export function configureTimer(
-  timer: ReturnType<typeof setTimeout> | undefined,
+  timer: Timer | undefined,
   { keepAlive }: { keepAlive: boolean },
 ): void {
   // In a browser, a timer is a number and has neither method.
@@ -111,14 +113,22 @@ export function configureTimer(
   }
 }
 
+/** Returns a signal that is aborted after `ms`. Unlike a Limit, it keeps no process alive. */
+export function timeoutSignal(ms: number): AbortSignal {
+  const controller = new AbortController();
+  const expire = () => controller.abort(new Error(`no response within ${ms} ms`));
+  configureTimer(realTime.setTimeout(expire, ms), { keepAlive: false });
+  return controller.signal;
+}
+
 /** Resolves to true after `ms`, and to false as soon as `signal` is aborted. */
 export async function sleep(ms: number, signal?: AbortSignal): Promise<boolean> {
   const { promise: elapsed, resolve } = Promise.withResolvers<void>();
-  const timer = setTimeout(resolve, ms);
+  const timer = realTime.setTimeout(resolve, ms);
   try {
     return await settled(elapsed, signal);
   } finally {
-    clearTimeout(timer);
+    realTime.clearTimeout(timer);
   }
 }
 

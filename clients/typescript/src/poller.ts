@@ -3,6 +3,7 @@ import { HeldError, LeaseError, isUnserved } from './errors.js';
 import type { Poll, PollLedger } from './ledger.js';
 import { Limit } from './limit.js';
 import type { PollBudget } from './pollbudget.js';
+import { realTime } from './realtime.js';
 import { pollHedgeMs } from './retry.js';
 import type { Transport } from './transport.js';
 import type { Result } from './types.js';
@@ -30,7 +31,7 @@ interface PollerOptions {
 interface SentPoll {
   number: number;
   node: string;
-  /** When it was sent, by `performance.now()`. */
+  /** When it was sent, by `realTime.now()`. */
   began: number;
   /** How long it has asked to stay queued. */
   queueMs: number;
@@ -66,7 +67,7 @@ export class Poller {
     const { endpoints, connections, hedges } = this.#transport;
     const node = endpoints.current;
     const number = ledger.add(node);
-    const poll: SentPoll = { number, node, began: performance.now(), queueMs };
+    const poll: SentPoll = { number, node, began: realTime.now(), queueMs };
     const request = { ...this.#request, body: this.#request.pollBody(queueMs) };
     const timeoutMs = Math.min(maxPollTimeoutMs, Math.max(minPollTimeoutMs, ttlMs));
     const limit = new Limit(queueMs + timeoutMs, signal);
@@ -76,7 +77,7 @@ export class Poller {
 
     // Report an overdue poll as failed, so that the wait sends its next poll to another node.
     const toleratedLatencyMs = Math.max(pollHedgeMs, hedges.delay());
-    const overdueTimer = setTimeout(() => {
+    const overdueTimer = realTime.setTimeout(() => {
       const error = noResponseError(request, node, 'no response yet');
       this.#unansweredAt.set(node, poll.began);
       budget.record(number, error, { overdue: true });
@@ -87,7 +88,7 @@ export class Poller {
     const sending = this.#transport.send(node, attempt, limit.signal);
     // `longRead` shortens `limit` if the connection turns out to be dead.
     const outcome = await connections.longRead(limit, sending).catch((error: LeaseError) => error);
-    clearTimeout(overdueTimer);
+    realTime.clearTimeout(overdueTimer);
     this.#onEnded(poll, outcome);
   }
 
@@ -105,7 +106,7 @@ export class Poller {
         return; // it has already been reported as failed
       }
       // The node was only slow. Record its latency, so that later polls become overdue later.
-      this.#transport.hedges.observe(performance.now() - poll.began - poll.queueMs);
+      this.#transport.hedges.observe(realTime.now() - poll.began - poll.queueMs);
     }
     this.#deliver(poll, outcome);
   }
@@ -113,7 +114,7 @@ export class Poller {
   #deliver({ number, node, began, queueMs }: SentPoll, outcome: Result | LeaseError): void {
     const { ledger, onOutcome } = this.#options;
     ledger.stopExpecting(number);
-    const endedEarly = performance.now() - began < queueMs / 2;
+    const endedEarly = realTime.now() - began < queueMs / 2;
     onOutcome(outcome, { number, node, endedEarly });
   }
 }

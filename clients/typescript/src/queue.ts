@@ -6,6 +6,7 @@
 // in order.
 
 import { HeldError, UnavailableError, type LeaseError } from './errors.js';
+import { realTime } from './realtime.js';
 import { Semaphore } from './semaphore.js';
 import type { Result } from './types.js';
 import { LocalWaiter, type QueueOptions } from './waiter.js';
@@ -110,7 +111,7 @@ class LocalQueue {
 
   #passTurn(waiter: LocalWaiter): void {
     if (waiter.canceled.aborted) {
-      setTimeout(() => this.#turn.leave(), afterCancelMs);
+      realTime.setTimeout(() => this.#turn.leave(), afterCancelMs);
     } else {
       this.#turn.leave();
     }

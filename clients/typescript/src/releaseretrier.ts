@@ -6,6 +6,7 @@ import {
   type LeaseError,
 } from './errors.js';
 import { Limit, configureTimer, sleep } from './limit.js';
+import { realTime } from './realtime.js';
 import { requestedDelay } from './retry.js';
 import { releaseGraceMs, type Timing } from './timing.js';
 import { recovery, type CallOptions } from './types.js';
@@ -80,13 +81,13 @@ export class ReleaseRetrier {
     }
     this.#overdueLoopRunning = true;
     while (this.overdue.count() > 0 && !this.closed.aborted) {
-      await new Promise((resolve) => {
-        configureTimer(setTimeout(resolve, pauseMs), { keepAlive: false });
+      await new Promise<void>((resolve) => {
+        configureTimer(realTime.setTimeout(resolve, pauseMs), { keepAlive: false });
       });
       // An open request keeps Node.js running. If a process has several holders, it can exit only
       // while all of them pause. To align their pauses, each round ends at a multiple of `roundMs`.
       const options = {
-        timeoutMs: Math.ceil(roundMs - (performance.now() % roundMs)),
+        timeoutMs: Math.ceil(roundMs - (realTime.now() % roundMs)),
         signal: this.closed,
         [recovery]: true,
       };

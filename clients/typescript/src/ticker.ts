@@ -1,5 +1,6 @@
 import type { Clock } from './clock.js';
 import { configureTimer } from './limit.js';
+import { realTime, type Timer } from './realtime.js';
 import { maxSleepMs } from './timing.js';
 
 /**
@@ -7,7 +8,7 @@ import { maxSleepMs } from './timing.js';
  * sleeps, so it ticks after `maxSleepMs` at the latest.
  */
 export class Ticker {
-  #timer: ReturnType<typeof setTimeout> | undefined;
+  #timer: Timer | undefined;
   #requestedAt = Infinity;
   #keepAlive = false;
 
@@ -25,10 +26,10 @@ export class Ticker {
   /** Requests a tick at `at`, unless an earlier one was requested. */
   request(at: number): void {
     if (at < this.#requestedAt) {
-      clearTimeout(this.#timer);
+      realTime.clearTimeout(this.#timer);
       this.#requestedAt = at;
       const delayMs = Math.min(maxSleepMs, Math.max(0, at - this.clock()));
-      this.#timer = setTimeout(() => this.onTick(), Math.ceil(delayMs));
+      this.#timer = realTime.setTimeout(() => this.onTick(), Math.ceil(delayMs));
       configureTimer(this.#timer, { keepAlive: this.#keepAlive });
     }
   }
@@ -39,7 +40,7 @@ export class Ticker {
   }
 
   stop(): void {
-    clearTimeout(this.#timer);
+    realTime.clearTimeout(this.#timer);
     this.forgetRequests();
   }
 }

@@ -14,8 +14,9 @@ import { Endpoints } from './endpoints.js';
 import { LeaseError, UnavailableError, WrongClusterError } from './errors.js';
 import { ClusterGuard, type GuardOptions } from './guard.js';
 import { clusterIdHeader, type Identity } from './identity.js';
-import { unlessAborted } from './limit.js';
+import { timeoutSignal, unlessAborted } from './limit.js';
 import { PollSlots } from './pollslot.js';
+import { realTime } from './realtime.js';
 import { HedgePolicy, pollHedgeMs } from './retry.js';
 import { UnexpectedResponseError, describe, noResponseError } from './unanswered.js';
 import { Upkeep } from './upkeep.js';
@@ -172,7 +173,7 @@ export class Transport {
 
   /** Has a node authenticate a pooled connection, and reports whether it has responded. */
   async ping(node: string, { renewal }: { renewal: boolean }): Promise<boolean> {
-    const signal = AbortSignal.timeout(pingTimeoutMs); // keeps no process alive, unlike a Limit
+    const signal = timeoutSignal(pingTimeoutMs);
     try {
       const headers = await this.#withAuthorization(notFromWebPage, signal);
       const init = { method: 'POST', headers, body: '{}', signal };
@@ -256,7 +257,7 @@ export class Transport {
 
     const expected = this.identity.expectation; // the cluster ID and log index known so far
     const sentAt = this.clock(); // read before sending: the lease counts from here
-    const began = performance.now();
+    const began = realTime.now();
     const init: RequestInit = {
       method: body === null ? 'GET' : 'POST',
       headers: expected.id === '' ? headers : { ...headers, [clusterIdHeader]: expected.id },

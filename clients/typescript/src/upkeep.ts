@@ -3,6 +3,7 @@ import type { Connections } from './connections.js';
 import type { Endpoints } from './endpoints.js';
 import { isUnserved } from './errors.js';
 import { Limit, configureTimer } from './limit.js';
+import { realTime } from './realtime.js';
 
 /** For the member list, and for connections, which must not become idle. */
 const refreshMs = 30_000;
@@ -61,7 +62,7 @@ export class Upkeep {
    * the process alive. That is why this method is static and takes a weak reference.
    */
   static #later(ref: WeakRef<Upkeep>, ms: number): void {
-    const timer = setTimeout(() => {
+    const timer = realTime.setTimeout(() => {
       const upkeep = ref.deref();
       if (upkeep) {
         Upkeep.#later(ref, passIntervalMs());
@@ -73,7 +74,7 @@ export class Upkeep {
 
   #pass(): void {
     const { budget, connections, endpoints } = this.#transport;
-    if (this.#discovers && performance.now() >= (this.#discoverAt ?? -Infinity)) {
+    if (this.#discovers && realTime.now() >= (this.#discoverAt ?? -Infinity)) {
       const paid = budget.takeSpare(1);
       if (paid) {
         void this.#discover(endpoints.current);
@@ -93,13 +94,13 @@ export class Upkeep {
 
   async #discover(node: string): Promise<void> {
     const { endpoints } = this.#transport;
-    this.#discoverAt = performance.now() + refreshMs;
+    this.#discoverAt = realTime.now() + refreshMs;
     const limit = new Limit(discoveryTimeoutMs);
     try {
       const addresses = await this.#transport.members(node, limit.signal);
       endpoints.setMembers(addresses, node);
       if ([...addresses.values()].includes('')) {
-        this.#discoverAt = performance.now() + this.#discoveryIntervalMs;
+        this.#discoverAt = realTime.now() + this.#discoveryIntervalMs;
         this.#discoveryIntervalMs = Math.min(refreshMs, 2 * this.#discoveryIntervalMs);
       }
     } catch (error) {
@@ -119,7 +120,7 @@ export class Upkeep {
     for (const pool of [{ renewal: true }, { renewal: false }]) {
       const name = `${node} ${pool.renewal}`;
       const wanted = connections.wanted(pool);
-      const isIdle = performance.now() - (this.#pingedAt.get(name) ?? -Infinity) >= refreshMs;
+      const isIdle = realTime.now() - (this.#pingedAt.get(name) ?? -Infinity) >= refreshMs;
       if (!isIdle && connections.count(node, pool) >= wanted) {
         continue;
       }
@@ -133,7 +134,7 @@ export class Upkeep {
       if (responded.includes(false)) {
         return;
       }
-      this.#pingedAt.set(name, performance.now());
+      this.#pingedAt.set(name, realTime.now());
       budget.earnSpare();
     }
   }

@@ -6,6 +6,7 @@ import { keepUnknown } from './outcome.js';
 import { PollBudget } from './pollbudget.js';
 import { Poller } from './poller.js';
 import { PollSlot } from './pollslot.js';
+import { realTime, type Timer } from './realtime.js';
 import { requestedDelay } from './retry.js';
 import type { Transport } from './transport.js';
 import type { Result } from './types.js';
@@ -77,13 +78,13 @@ export class Wait {
   readonly #ledger: PollLedger;
   /** Sends each poll, and passes its outcome to `#receive`. */
   readonly #poller: Poller;
-  readonly #createdAt = performance.now();
+  readonly #createdAt = realTime.now();
   /** Cancels the open polls when the wait is over. */
   readonly #cancelPolls = new AbortController();
   readonly #slot = new PollSlot(this.#cancelPolls.signal, () => this.#onSlot());
   /** The polls that have not ended, including overdue ones. */
   #openPolls = 0;
-  #timer: ReturnType<typeof setTimeout> | undefined;
+  #timer: Timer | undefined;
   /** Ends `run`. It is undefined once the wait is over. */
   #settle:
     | { resolve: (outcome: WaitOutcome) => void; reject: (error: unknown) => void }
@@ -144,7 +145,7 @@ export class Wait {
     } finally {
       this.#settle = undefined;
       stopListening();
-      clearTimeout(this.#timer);
+      realTime.clearTimeout(this.#timer);
       this.#cancelPolls.abort(new Error('the wait is over'));
     }
   }
@@ -155,12 +156,12 @@ export class Wait {
 
   /** For how much longer polls may be sent. */
   get #pollingLeftMs(): number {
-    return this.#overQuota ? 0 : this.#request.began + this.#options.waitMs - performance.now();
+    return this.#overQuota ? 0 : this.#request.began + this.#options.waitMs - realTime.now();
   }
 
   #scheduleNextPoll(ms: number): void {
-    clearTimeout(this.#timer);
-    this.#timer = setTimeout(() => this.#sendNextPoll(), ms);
+    realTime.clearTimeout(this.#timer);
+    this.#timer = realTime.setTimeout(() => this.#sendNextPoll(), ms);
   }
 
   /** Time in the queue counts against the lease, so a poll lasts at most a quarter of the TTL. */
@@ -290,7 +291,7 @@ export class Wait {
     }
 
     const sameOwner = error.record.owner === this.#request.body.owner;
-    if (sameOwner && performance.now() - this.#createdAt >= selfWaitWarningMs) {
+    if (sameOwner && realTime.now() - this.#createdAt >= selfWaitWarningMs) {
       this.#transport.warnings.selfWait(error.record.key);
     }
     this.#options.onPoll(error);

@@ -1,5 +1,6 @@
 import { HeldError, type LeaseError } from './errors.js';
 import { Limit } from './limit.js';
+import { realTime, type Timer } from './realtime.js';
 
 export interface QueueOptions {
   waitMs: number;
@@ -22,7 +23,7 @@ export class LocalWaiter {
   readonly #expired = new AbortController();
   readonly #deadline: number;
   readonly #onWaiting: QueueOptions['onWaiting'];
-  #timer: ReturnType<typeof setTimeout> | undefined;
+  #timer: Timer | undefined;
   /** The number of local waits before this one. */
   #ahead = 0;
   /** The epoch and queue position that `onWaiting` was last told. */
@@ -32,7 +33,7 @@ export class LocalWaiter {
     // A Limit without a timeout just combines signals: it is aborted when any of them is.
     this.#canceled = new Limit(Infinity, signal, this.#callbackFailed.signal);
     this.#gaveUp = new Limit(Infinity, this.#canceled.signal, this.#expired.signal);
-    this.#deadline = performance.now() + waitMs;
+    this.#deadline = realTime.now() + waitMs;
     this.#onWaiting = onWaiting;
   }
 
@@ -63,9 +64,9 @@ export class LocalWaiter {
 
   #startTimeout(): void {
     if (this.#deadline !== Infinity) {
-      this.#timer ??= setTimeout(
+      this.#timer ??= realTime.setTimeout(
         () => this.#expired.abort(),
-        Math.max(0, this.#deadline - performance.now()),
+        Math.max(0, this.#deadline - realTime.now()),
       );
     }
   }
@@ -86,7 +87,7 @@ export class LocalWaiter {
   }
 
   end(): void {
-    clearTimeout(this.#timer);
+    realTime.clearTimeout(this.#timer);
     this.#gaveUp.end();
     this.#canceled.end();
   }

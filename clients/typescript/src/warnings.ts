@@ -1,5 +1,6 @@
 import type { FencedError, LeaseError } from './errors.js';
 import { builtin, nodeProcess } from './node.js';
+import { realTime } from './realtime.js';
 
 /**
  * An outage is reported after this time, then whenever its length has doubled, and at least every
@@ -25,7 +26,7 @@ export class Warnings {
   constructor(warn = defaultOutput()) {
     // Run the user's callback in a microtask, so that an exception from it cannot fail the request
     // that caused the warning.
-    this.#warn = (message) => queueMicrotask(() => warn(message));
+    this.#warn = (message) => realTime.queueMicrotask(() => warn(message));
   }
 
   /** Records that a node has handled a request, which ends any outage. */
@@ -35,7 +36,7 @@ export class Warnings {
 
   /** Records a failed attempt, and warns if the outage has lasted long enough. */
   failed(node: string, error: LeaseError): void {
-    const now = performance.now();
+    const now = realTime.now();
     if (!this.#outage || now - this.#outage.latest > outageMemoryMs) {
       this.#outage = { began: now, latest: now, nextMs: firstWarningMs };
     }
@@ -118,7 +119,7 @@ export class Warnings {
 
   /** Warns at most once in `repeatMs` for each kind of problem. */
   #limited(kind: string, repeatMs: number, message: string): void {
-    const now = performance.now();
+    const now = realTime.now();
     if (now - (this.#warnedAt.get(kind) ?? -Infinity) >= repeatMs) {
       this.#warnedAt.set(kind, now);
       this.#warn(message);

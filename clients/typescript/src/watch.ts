@@ -5,6 +5,7 @@
 import { Fields, failure, queryOf, watchMessage } from './convert.js';
 import { LeaseError, UnavailableError } from './errors.js';
 import { Limit, onAbort, sleep, unlessAborted } from './limit.js';
+import { realTime } from './realtime.js';
 import { requestedDelay } from './retry.js';
 import type { Transport } from './transport.js';
 import type { WatchMessage, WatchOptions } from './types.js';
@@ -136,14 +137,14 @@ function withIdleTimeout<T>(
  */
 async function withProbe<T>(transport: Transport, node: string, reading: Promise<T>): Promise<T> {
   let probe: AbortController | undefined;
-  const overdue = setTimeout(() => {
+  const overdue = realTime.setTimeout(() => {
     probe = new AbortController();
     void transport.probe(node, probe.signal);
   }, overdueMs);
   try {
     return await reading;
   } finally {
-    clearTimeout(overdue);
+    realTime.clearTimeout(overdue);
     probe?.abort();
   }
 }

@@ -5,7 +5,7 @@ import dns from 'node:dns';
 import test from 'node:test';
 import { Holder } from 'leasenode';
 import { Connections } from '../dist/cjs/connections.js';
-import { Limit } from '../dist/cjs/limit.js';
+import { timeoutSignal } from '../dist/cjs/limit.js';
 import { Transport } from '../dist/cjs/transport.js';
 import { simulate } from './simulate.js';
 
@@ -59,7 +59,6 @@ class Nodes {
 
   constructor(t) {
     t.mock.getter(Connections.prototype, 'pooled', () => true);
-    t.mock.method(AbortSignal, 'timeout', (ms) => new Limit(ms).signal); // in simulated time
     // Not mock.method, which would record every call.
     const { fetch, count } = Connections.prototype;
     t.after(() => Object.assign(Connections.prototype, { fetch, count }));
@@ -252,7 +251,7 @@ test('wait that has no slot can be canceled or time out, and loses none', async 
     client.acquire({ key, owner: 'o', ttlMs: 10_000, waitMs: Infinity, ...options });
   const fill = (prefix) => Promise.all(Array.from({ length: 64 }, (_, i) => wait(prefix + i)));
   const first = fill('first');
-  const canceled = wait('canceled', { signal: AbortSignal.timeout(100) });
+  const canceled = wait('canceled', { signal: timeoutSignal(100) });
   const timedOut = wait('busy', { waitMs: 100 });
   await run(
     Promise.all([first, assert.rejects(canceled), assert.rejects(timedOut, { name: 'HeldError' })]),
@@ -383,7 +382,6 @@ test('short call survives dropped connections', async (t) => {
 // A DNS lookup cannot be canceled, and keeps Node.js running. So lookups must not overlap.
 test('client starts no lookups in the background while one hangs', async (t) => {
   const lookup = t.mock.method(dns, 'lookup', () => {});
-  t.mock.method(AbortSignal, 'timeout', (ms) => new Limit(ms).signal); // in simulated time
   const { run } = simulate(t, never, { fixedEndpoints: true });
   const connections = new Connections(undefined);
   const options = { connections, token: () => '', fixedEndpoints: true, identity: {} };

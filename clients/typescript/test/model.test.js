@@ -10,6 +10,7 @@
 import assert from 'node:assert/strict';
 import test from 'node:test';
 import { Client, Holder, LeaseError } from 'leasenode';
+import { realTime } from '../dist/cjs/realtime.js';
 import { maxSleepMs } from '../dist/cjs/timing.js';
 import { Cluster, rejection } from './model.js';
 
@@ -419,16 +420,16 @@ const flush = () => new Promise(setImmediate);
 async function runSeed(seed, seen = new Set()) {
   const world = new World(seed, seen);
   const { timers } = world;
-  const real = { setTimeout, setInterval, clearTimeout, clearInterval };
+  const real = { ...realTime };
   const { random } = Math;
   const { stackTraceLimit } = Error;
-  Object.assign(globalThis, {
+  Object.assign(realTime, {
+    now: () => timers.now,
     setTimeout: (callback, ms) => timers.add(callback, ms >= 1 ? ms : 1),
     setInterval: (callback, ms) => timers.add(callback, ms, ms),
     clearTimeout: (timer) => timers.clear(timer),
     clearInterval: (timer) => timers.clear(timer),
   });
-  performance.now = () => timers.now;
   Math.random = generator(~seed); // the client's jitter
   Error.stackTraceLimit = process.env.SEED ? stackTraceLimit : 0; // they take much of the time
   try {
@@ -437,8 +438,7 @@ async function runSeed(seed, seen = new Set()) {
   } catch (cause) {
     throw new Error(`SEED=${seed}: ${cause.message}`, { cause });
   } finally {
-    Object.assign(globalThis, real);
-    delete performance.now;
+    Object.assign(realTime, real);
     Math.random = random;
     Error.stackTraceLimit = stackTraceLimit;
     if (process.env.SEED === String(seed)) {

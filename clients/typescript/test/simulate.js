@@ -2,6 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { Client } from 'leasenode';
+import { realTime } from '../dist/cjs/realtime.js';
 
 /** Replaces Math.random with a seeded generator (MINSTD), for the same jitter in every run. */
 function seedRandom(t) {
@@ -26,7 +27,11 @@ export function simulate(t, respond, { nodes = ['a', 'b', 'c'], ...options } = {
   let now = 0;
   t.mock.timers.enable({ apis: ['setTimeout', 'setInterval'] });
   performance.now = () => now;
+  // The package ignores mocks of the globals.
+  const real = { ...realTime };
+  Object.assign(realTime, { setTimeout, clearTimeout, setInterval, clearInterval, now: () => now });
   t.after(() => {
+    Object.assign(realTime, real);
     delete performance.now;
   });
   seedRandom(t);

@@ -1,4 +1,7 @@
-"""now() returns seconds on a clock that cannot be set and that counts suspend."""
+"""Clocks in seconds that cannot be set. now() counts suspend, and timer_now() need not.
+
+Neither uses time.monotonic, which freezegun replaces in an application's tests.
+"""
 
 import sys
 import time
@@ -14,8 +17,13 @@ if sys.platform == "win32":
     def now() -> float:
         return float(_ticks()) / 1000
 
+    timer_now = now
+
 else:
 
     def now() -> float:
         # macOS has no CLOCK_BOOTTIME, but its CLOCK_MONOTONIC counts suspend.
         return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+
+    def timer_now() -> float:
+        return time.clock_gettime(time.CLOCK_MONOTONIC)

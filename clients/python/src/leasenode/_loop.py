@@ -11,6 +11,7 @@ import selectors
 from collections.abc import Callable
 from typing import Any, TypeVar
 
+from ._clock import timer_now
 from ._host import is_patched, native, spawn
 
 T = TypeVar("T")
@@ -62,6 +63,10 @@ class Loop(asyncio.SelectorEventLoop):
         selector = PollSelector() if is_patched() and os.name == "posix" else None
         super().__init__(selector)
         self.set_debug(False)  # debug mode logs on the loop, and a log handler can block
+
+    def time(self) -> float:
+        """Returns real time, even in a test that has frozen it, because leases still expire."""
+        return timer_now()
 
     def run_in_executor(
         self, executor: Any, func: Callable[..., T], *args: Any
