@@ -2,12 +2,14 @@ package client
 
 import (
 	"cmp"
+	"crypto/x509"
 	"encoding/base64"
 	"encoding/binary"
 	"encoding/json"
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"unicode/utf16"
@@ -22,12 +24,17 @@ import (
 type fileTable struct {
 	Clean, Parts map[string]string
 	Cases        []fileCase
+	Trust        []struct {
+		Text    string
+		Trusted bool
+	}
 }
 
 type fileCase struct {
 	Name, Encoding, Error string
 	Files, Replace        []string
 	Text                  *string
+	Size                  int
 }
 
 func (table fileTable) write(t *testing.T, file string, c fileCase) (path string) {
@@ -53,6 +60,7 @@ func (table fileTable) write(t *testing.T, file string, c fileCase) (path string
 		content = []byte(text)
 	}
 	require.NoError(t, err)
+	content = append(content, strings.Repeat(" ", max(0, c.Size-len(content)))...)
 	path = filepath.Join(t.TempDir(), file)
 	require.NoError(t, os.WriteFile(path, content, 0o600))
 	return path
@@ -105,6 +113,17 @@ func TestFilesAsUsersSaveThem(t *testing.T) {
 	}
 	want, err := tlsfiles.Open(clean, nil)
 	require.NoError(t, err)
+
+	chain, err := x509.ParseCertificates(slices.Concat(want.Client().Certificates[0].Certificate...))
+	require.NoError(t, err)
+	intermediates := x509.NewCertPool()
+	intermediates.AddCert(chain[1])
+	for _, c := range table.Trust {
+		got, err := tlsfiles.Open(tlsfiles.Files{CA: table.write(t, "ca", fileCase{Text: &c.Text})}, nil)
+		require.NoError(t, err)
+		_, err = chain[0].Verify(x509.VerifyOptions{Roots: got.Client().RootCAs, Intermediates: intermediates})
+		require.Equal(t, c.Trusted, err == nil, "%s: %v", c.Text, err)
+	}
 
 	for _, c := range table.Cases {
 		for _, file := range c.Files {

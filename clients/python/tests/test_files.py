@@ -25,7 +25,8 @@ def content(file: str, case: dict[str, Any]) -> bytes:
     if "replace" in case:
         text = re.sub(case["replace"][0], lambda _: case["replace"][1], text)
     encoding = case.get("encoding", "utf-8")
-    return base64.b64decode(text) if encoding == "base64" else text.encode(encoding)
+    data = base64.b64decode(text) if encoding == "base64" else text.encode(encoding)
+    return data.ljust(case.get("size", 0))
 
 
 class FilesTest(unittest.TestCase):
@@ -69,6 +70,24 @@ class FilesTest(unittest.TestCase):
                         self.load(file, path)
                     self.assertIn(path, str(caught.exception))
                     self.assertIn(case["error"], str(caught.exception))
+
+    def test_any_certificate_of_the_chain_can_be_the_ca(self) -> None:
+        for case in TABLE["trust"]:
+            with self.subTest(case["text"]):
+                path = self.write("saved", content("ca", case))
+                if case["trusted"]:
+                    self.load("ca", path)
+                else:
+                    self.assertRaises(ssl.SSLCertVerificationError, self.load, "ca", path)
+
+    def test_endless_file_is_rejected(self) -> None:
+        for file, limit in ("ca", "4 MiB"), ("key", "4 MiB"), ("token", "16 KiB"):
+            with self.subTest(file), self.assertRaisesRegex(LeaseError, f"/dev/zero.*{limit}"):
+                self.load(file, "/dev/zero")
+
+    def test_one_pipe_can_have_the_certificate_and_the_key(self) -> None:
+        both = self.pipe(content("cert", {"text": "{clean}{key}"}))
+        self.handshake(TLS(None, ca=self.clean["ca"], cert=both, key=both).context(self.fail))
 
     def test_failed_reload_keeps_the_previous_files(self) -> None:
         path = self.write("saved", content("ca", {}))

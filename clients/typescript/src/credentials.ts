@@ -3,6 +3,7 @@ import { InvalidError } from './errors.js';
 import { settled, timeoutSignal } from './limit.js';
 import { builtin } from './node.js';
 import { certificates, plainText, privateKey } from './pem.js';
+import { readSmallFile, readSmallFileSync } from './smallfile.js';
 
 /** Paths of PEM files, which are reloaded when they change. Node.js only. */
 export interface TLSOptions {
@@ -16,7 +17,8 @@ export interface TLSOptions {
 /** How long a request waits for a file to be read, before it uses the previous content. */
 const maxReadMs = 250;
 
-const maxTokenLength = 16 * 1024;
+const maxTokenBytes = 16 * 1024;
+const maxPEMBytes = 4 * 1024 * 1024;
 
 type Warn = (error: InvalidError) => void;
 
@@ -25,6 +27,8 @@ interface Files {
   /** The option's name, for errors. */
   field: string;
   paths: (string | undefined)[];
+  /** The size limit of each file. */
+  maxBytes: number;
   /** Called if the files become unreadable or invalid. */
   warn: Warn;
 }
@@ -34,18 +38,21 @@ type Texts = (string | undefined)[];
 
 /** Returns a function that provides the current token in a file. */
 export function fileToken(path: string, warn: Warn): () => Promise<string> {
-  return reloading({ field: 'tokenFile', paths: [path], warn }, ([text = '']) => {
-    if (text.trim() === '') {
-      throw new Error('the file is empty');
-    }
-    return parseToken(plainText(text));
-  });
+  return reloading(
+    { field: 'tokenFile', paths: [path], maxBytes: maxTokenBytes, warn },
+    ([text = '']) => {
+      if (text.trim() === '') {
+        throw new Error('the file is empty');
+      }
+      return parseToken(plainText(text));
+    },
+  );
 }
 
 /** Returns a token without the white space around it. Throws if a node could not receive it. */
 export function parseToken(text: string): string {
   const token = text.trim();
-  if (text.length > maxTokenLength || !/^[ -~]*$/.test(token)) {
+  if (text.length > maxTokenBytes || !/^[ -~]*$/.test(token)) {
     throw new Error('a token must be one line of ASCII text, of at most 16 KiB');
   }
   return token;
@@ -58,11 +65,13 @@ export function tlsContext(tls: TLSOptions, warn: Warn): () => Promise<object> {
     throw new InvalidError('tls', 'has only one of certFile and keyFile', 'given both or neither');
   }
   const paths = [tls.caFile, tls.certFile, tls.keyFile];
-  return reloading({ field: 'tls', paths, warn }, ([ca, cert, key]) => {
+  return reloading({ field: 'tls', paths, maxBytes: maxPEMBytes, warn }, ([ca, cert, key]) => {
     const options = {
       ca: parseFile(tls.caFile, ca, certificates),
       cert: parseFile(tls.certFile, cert, certificates),
       key: parseFile(tls.keyFile, key, privateKey),
+      // Like Go, trust every certificate in the file, and not only the roots.
+      allowPartialTrustChain: ca !== undefined,
     };
     try {
       return builtin('node:tls')!.createSecureContext(options);
@@ -91,7 +100,10 @@ function parseFile(
  * provides the parsed value. Files are often invalid for a moment while they are replaced, so that
  * function then only warns, and provides the previous value.
  */
-function reloading<T>({ field, paths, warn }: Files, parse: (texts: Texts) => T): () => Promise<T> {
+function reloading<T>(
+  { field, paths, maxBytes, warn }: Files,
+  parse: (texts: Texts) => T,
+): () => Promise<T> {
   const fs = builtin('node:fs');
   if (!fs) {
     throw new InvalidError(field, 'needs Node.js', 'omitted in a browser');
@@ -113,8 +125,14 @@ function reloading<T>({ field, paths, warn }: Files, parse: (texts: Texts) => T)
 
   try {
     const reloadable = paths.every((path) => !path || fs.statSync(path).isFile());
-    const texts = paths.map((path) => (path ? fs.readFileSync(path, 'utf8') : undefined));
-    parseIfChanged(texts);
+    // One pipe can have both the certificate and the key.
+    const texts = new Map<string | undefined, string>();
+    for (const path of paths) {
+      if (path && !texts.has(path)) {
+        texts.set(path, readSmallFileSync(fs, path, maxBytes));
+      }
+    }
+    parseIfChanged(paths.map((path) => texts.get(path)));
     if (!reloadable) {
       return async () => latest!.value; // another read of a pipe could hang
     }
@@ -125,7 +143,7 @@ function reloading<T>({ field, paths, warn }: Files, parse: (texts: Texts) => T)
   // Concurrent calls share one reload. This promise resolves when it ends, or after maxReadMs.
   let sharedReload: Promise<unknown> | undefined;
   const reload = (): Promise<void> => {
-    const reads = paths.map((path) => (path ? fs.promises.readFile(path, 'utf8') : undefined));
+    const reads = paths.map((path) => (path ? readSmallFile(fs, path, maxBytes) : undefined));
     return Promise.all(reads)
       .then(parseIfChanged)
       .catch((error) => warn(invalid(error)))

@@ -31,6 +31,11 @@ interface HTTP {
   request(url: string, options: object, respond: (message: IncomingMessage) => void): ClientRequest;
 }
 
+interface FileHandle {
+  read(buffer: Uint8Array): Promise<{ bytesRead: number }>;
+  close(): Promise<void>;
+}
+
 interface Modules {
   'node:async_hooks': {
     AsyncLocalStorage: new <S>() => {
@@ -42,8 +47,10 @@ interface Modules {
   'node:crypto': { X509Certificate: new (pem: string) => object };
   'node:dns': { lookup(host: string, options: object, done: (...result: unknown[]) => void): void };
   'node:fs': {
-    promises: { readFile(path: string, encoding: 'utf8'): Promise<string> };
-    readFileSync(path: string, encoding: 'utf8'): string;
+    promises: { open(path: string): Promise<FileHandle> };
+    openSync(path: string, flags: 'r'): number;
+    readSync(fd: number, buffer: Uint8Array): number;
+    closeSync(fd: number): void;
     statSync(path: string): { isFile(): boolean };
     write(fd: number, text: string, done: () => void): void;
   };
@@ -53,6 +60,8 @@ interface Modules {
   'node:path': { join(...parts: string[]): string };
   'node:tls': { createSecureContext(options: object): object };
 }
+
+export type FileSystem = Modules['node:fs'];
 
 interface Process {
   env?: Record<string, string | undefined>;

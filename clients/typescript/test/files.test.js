@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { once } from 'node:events';
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdtempSync, readFileSync, rmSync, truncateSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import test from 'node:test';
@@ -12,13 +12,14 @@ import { fileToken, tlsContext } from '../dist/credentials.js';
 
 const table = JSON.parse(readFileSync(new URL('../../testdata/files.json', import.meta.url)));
 
-function content(file, { text = '{clean}', replace, encoding } = {}) {
+function content(file, { text = '{clean}', replace, encoding, size = 0 } = {}) {
   text = text.replace('{clean}', table.clean[file]);
   text = text.replace(/{(\w+)}/g, (_, name) => table.parts[name]);
   if (replace) {
     text = text.replace(new RegExp(replace[0], 'g'), () => replace[1]);
   }
-  return Buffer.from(text, encoding);
+  const bytes = Buffer.from(text, encoding);
+  return Buffer.concat([bytes, Buffer.alloc(Math.max(0, size - bytes.length), ' ')]);
 }
 
 test('files as users save them', async (t) => {
@@ -45,6 +46,26 @@ test('files as users save them', async (t) => {
     const socket = connect({ host: '127.0.0.1', port, servername: 'localhost', secureContext });
     assert.equal((await socket.toArray()).join(''), 'true');
   };
+
+  for (const c of table.trust) {
+    await t.test(`${c.text} as the CA`, async () => {
+      const caFile = write('saved', content('ca', c));
+      const connecting = handshake(await tlsContext({ ...clean, caFile }, assert.fail)());
+      await (c.trusted ? connecting : assert.rejects(connecting, /issuer|self-signed/));
+    });
+  }
+
+  await t.test('a file that grows too large is not reloaded', async () => {
+    const caFile = write('saved', ca);
+    const warn = t.mock.fn();
+    const context = tlsContext({ ...clean, caFile }, warn);
+    write('saved', content('ca', { text: '{other}' }));
+    truncateSync(caFile, 2 ** 30); // sparse
+    while (warn.mock.callCount() === 0) {
+      await handshake(await context());
+    }
+    assert.match(warn.mock.calls[0].arguments[0].message, /saved: .* 4 MiB/);
+  });
 
   for (const c of table.cases) {
     for (const file of c.files) {
@@ -74,4 +95,15 @@ test('a pipe is read once', () => {
   const command = 'echo secret | "$0" --input-type=module --eval "$1"';
   const output = execFileSync('sh', ['-c', command, process.execPath, script]);
   assert.equal(String(output), 'secret secret\n');
+});
+
+test('one pipe can have the certificate and the key', () => {
+  const script = `
+    import { tlsContext } from '${new URL('../dist/credentials.js', import.meta.url)}';
+    tlsContext({ certFile: '/dev/stdin', keyFile: '/dev/stdin' });
+    console.log('loaded');`;
+  const command = 'cat | "$0" --input-type=module --eval "$1"';
+  const input = content('cert', { text: '{clean}{key}' });
+  const output = execFileSync('sh', ['-c', command, process.execPath, script], { input });
+  assert.equal(String(output), 'loaded\n');
 });

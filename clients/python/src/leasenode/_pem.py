@@ -2,6 +2,7 @@
 
 import base64
 import contextlib
+import functools
 import os
 import re
 import ssl
@@ -36,15 +37,20 @@ def decode(content: bytes) -> str:
 
 def load_context(ca: str, cert: str, key: str) -> ssl.SSLContext:
     """Returns a context for the paths that are not empty. Raises an OSError that names the file."""
+    read = functools.cache(PEMFile)  # one pipe can have both the certificate and the key
     if ca:
-        with PEMFile(ca).for_openssl(key=False) as path:
+        with read(ca).for_openssl(key=False) as path:
             context = ssl.create_default_context(cafile=path)
+        # Like Go, trust every certificate in the file, and not only the roots. Go and Node.js also
+        # accept certificates without the extensions that Python demands from 3.13 on.
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     else:
         context = ssl.create_default_context()
     if cert:
         with (
-            PEMFile(cert).for_openssl(key=False) as cert_path,
-            PEMFile(key).for_openssl(key=True) as key_path,
+            read(cert).for_openssl(key=False) as cert_path,
+            read(key).for_openssl(key=True) as key_path,
         ):
             try:
                 context.load_cert_chain(cert_path, key_path, password="")  # never prompt
