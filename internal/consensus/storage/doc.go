@@ -52,7 +52,7 @@
 // In the journal, the last write then looks torn, and is dropped. In raft.db, lost pages of the last transaction are
 // detected, but if its meta page is lost, the file looks as it did before.
 //
-// A disk that tears a sector in a power failure leaves a journal that counts as corrupt.
+// A disk that tears a sector in a power failure usually leaves a journal that counts as corrupt.
 //
 // If a whole disk returns to an older consistent state, this package cannot detect it. Package peer does, by counting
 // the node's starts. Corruption that occurs while the file is open is found when the entry is read.

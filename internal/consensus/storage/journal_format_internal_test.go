@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"errors"
+	"reflect"
 	"slices"
 	"testing"
 
@@ -50,16 +51,31 @@ func isCorruptRing(r ring, from checkpoint) bool {
 	return corrupt
 }
 
+// isFreeInGolden reports whether a sector of the golden ring holds nothing but a moved record.
+func isFreeInGolden(position int) bool {
+	return 1 <= position/blockSectors && position/blockSectors <= 5
+}
+
+// handlesDamage reports whether a damaged golden ring yields its whole tail if isFree, and is corrupt otherwise.
+func handlesDamage(r ring, from checkpoint, last LogChange, isFree bool) bool {
+	if !isFree {
+		return isCorruptRing(r, from)
+	}
+	tail, err := readRing(JournalFile, r, from)
+	return err == nil && tail.highest == 108 && tail.blocks == 3 && len(tail.repairs) == 1 && reflect.DeepEqual(last, tail.change)
+}
+
 func TestJournalDetectsEveryFlippedBit(t *testing.T) {
-	r, from, _ := goldenRing(t)
+	r, from, last := goldenRing(t)
 	for at := range r {
 		for bit := range 8 {
-			if testing.Short() && bit != at%8 {
+			isPayload := at%sectorBytes >= sectorPayloadAt
+			if isPayload && (bit != at%8 || (testing.Short() && at%7 != 0)) { // the checksum treats these alike
 				continue
 			}
 			r[at] ^= 1 << bit
-			if !isCorruptRing(r, from) {
-				t.Fatalf("bit %d of byte %d was not noticed", bit, at)
+			if !handlesDamage(r, from, last, isFreeInGolden(at/sectorBytes)) {
+				t.Fatalf("bit %d of byte %d was mishandled", bit, at)
 			}
 			r[at] ^= 1 << bit
 		}
@@ -67,7 +83,7 @@ func TestJournalDetectsEveryFlippedBit(t *testing.T) {
 }
 
 func TestJournalDetectsEveryReplacedSector(t *testing.T) {
-	intact, from, _ := goldenRing(t)
+	intact, from, last := goldenRing(t)
 	for position := range intact.sectors() {
 		for name, sector := range map[string][]byte{
 			"zeros":     make([]byte, sectorBytes),
@@ -76,7 +92,7 @@ func TestJournalDetectsEveryReplacedSector(t *testing.T) {
 		} {
 			r := ring(bytes.Clone(intact))
 			copy(r.sector(position), sector)
-			require.True(t, isCorruptRing(r, from), "%s in sector %d", name, position)
+			require.True(t, handlesDamage(r, from, last, isFreeInGolden(position)), "%s in sector %d", name, position)
 		}
 		require.True(t, isCorruptRing(intact[:position*sectorBytes], from), "truncated to %d sectors", position)
 	}
@@ -84,6 +100,36 @@ func TestJournalDetectsEveryReplacedSector(t *testing.T) {
 		if sumSector(make([]byte, sectorBytes), position) == 0 {
 			t.Errorf("a zeroed sector is valid at %d", position)
 		}
+	}
+}
+
+// Any sectors of one block are invalid. Only a valid one can show that the block is free.
+func TestJournalRepairsOnlyFreeBlocks(t *testing.T) {
+	intact, from, last := goldenRing(t)
+	const all = 1<<blockSectors - 1
+	for block := range from.blocks {
+		for invalid := 1; invalid <= all; invalid++ {
+			r := ring(bytes.Clone(intact))
+			for i := range blockSectors {
+				if invalid&(1<<i) != 0 {
+					clear(r.sector(block*blockSectors + i))
+				}
+			}
+			isFree := isFreeInGolden(block*blockSectors) && invalid != all
+			require.True(t, handlesDamage(r, from, last, isFree), "sectors %08b of block %d", invalid, block)
+		}
+	}
+}
+
+// One sector of the last record has its earlier content, and another is invalid. The disk is evidently faulty, so this
+// must not pass for a torn write.
+func TestJournalRepairsNoBlockOfALaterRecord(t *testing.T) {
+	intact, from, _ := goldenRing(t)
+	for stale := range blockSectors {
+		r := ring(bytes.Clone(intact))
+		copy(r.sector(stale), blankRing(8, 100).sector(stale))
+		clear(r.sector((stale + 1) % blockSectors))
+		require.True(t, isCorruptRing(r, from), "stale sector %d", stale)
 	}
 }
 
@@ -110,7 +156,6 @@ func TestJournalMustContinueItsCheckpoint(t *testing.T) {
 	require.True(t, isCorruptRing(blankRing(8, 200), checkpoint{moved: 106, blocks: 8}), "a new journal")
 }
 
-// The input is changes to an intact journal. Their checksums are corrected, so that the fuzzer reaches the other checks.
 // If the disk loses the newest transaction of raft.db, the one before it must not say that the log is complete.
 func TestLostCheckpointHidesNoRecord(t *testing.T) {
 	d := &modelDisk{db: content{entries: map[uint64]string{}, metadata: "clean"}}
@@ -126,6 +171,7 @@ func TestLostCheckpointHidesNoRecord(t *testing.T) {
 	require.NotNil(t, found)
 }
 
+// The input is changes to an intact journal. Their checksums are corrected, so that the fuzzer reaches the other checks.
 func FuzzJournal(f *testing.F) {
 	intact, from, _ := goldenRing(f)
 	f.Add([]byte{}, from.moved)

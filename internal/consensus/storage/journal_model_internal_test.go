@@ -162,8 +162,31 @@ func (m *modelRun) step(name string) {
 		branch.depth, branch.disk = m.depth+1, disk
 		branch.history = fmt.Sprintf("%s, crash %d after %q", m.history, i, name)
 		m.seen[fmt.Sprint("depth ", branch.depth)]++
+		if m.depth == 0 && m.random.IntN(4) == 0 {
+			branch.recoverWithFlippedBit()
+		}
 		branch.run(2)
 	}
+}
+
+// recoverWithFlippedBit starts on a copy of the disk with one flipped bit. The start may fail, but must lose nothing.
+func (m modelRun) recoverWithFlippedBit() {
+	from, _, err := cutCheckpoint([]byte(m.disk.db.metadata))
+	require.NoError(m.t, err)
+	if from == nil {
+		return
+	}
+	r, at := ring(bytes.Clone(m.disk.cached)), m.random.IntN(len(m.disk.cached))
+	r[at] ^= 1 << m.random.IntN(8)
+	if isCorruptRing(r, *from) {
+		m.seen["corrupt"]++
+		return
+	}
+	m.seen["repaired"]++
+	m.depth, m.history = maxModelDepth, fmt.Sprintf("%s, byte %d changed", m.history, at)
+	m.disk = &modelDisk{db: m.disk.db, durable: r, cached: bytes.Clone(r)}
+	m.start()
+	require.True(m.t, m.disk.durable.isValid(at/sectorBytes), "the repair is not durable: %s", m.history)
 }
 
 // start opens the disk as [openJournal] does, and checks its content.
@@ -291,7 +314,9 @@ func TestJournalSurvivesEveryCrash(t *testing.T) {
 		m.run(40)
 	}
 	t.Log(seen)
-	for _, name := range []string{"torn", "prefix", "suffix", "large", "stop", "full", "wrapped", "beside a move", "depth 3"} {
+	for _, name := range []string{
+		"torn", "prefix", "suffix", "large", "stop", "full", "wrapped", "beside a move", "depth 3", "corrupt", "repaired",
+	} {
 		require.NotZero(t, seen[name], name)
 	}
 }

@@ -26,6 +26,12 @@ func newJournal(store entryStore, file journalFile, blocks int) *journal {
 func (j *journal) resume(tail journalTail, metadata []byte) error {
 	j.highest, j.next = tail.highest, tail.end
 	j.unmoved = unmoved{entries: tail.change.Put, metadata: metadata, newest: tail.newest, blocks: tail.blocks}
+	// Left as it is, an invalid sector could outlast a torn write to its block, which then would not look free.
+	for block, content := range tail.repairs {
+		if err := j.writeBlocks(content, block); err != nil {
+			return err
+		}
+	}
 	// The last record may be only in the page cache, and the node is about to rely on it. If its sync has failed, Linux
 	// takes those pages for clean, so another sync alone would not write them.
 	start := (tail.end + j.blocks - len(tail.last)/blockBytes) % j.blocks
@@ -72,6 +78,9 @@ func openJournal(cfg Config, store entryStore, scan *boltScan) (_ *journal, _ os
 
 	var j *journal
 	if scan.checkpoint != nil {
+		if blocks := len(scan.tail.repairs); blocks > 0 {
+			cfg.Logger.Warn("repairing corrupt sectors that the log does not need; check the disk", "file", path, "blocks", blocks)
+		}
 		j = newJournal(store, dataFile{f}, scan.checkpoint.blocks)
 		err = j.resume(scan.tail, scan.metadata.encode())
 	} else {

@@ -18,6 +18,8 @@ type journalTail struct {
 	last []byte
 	// highest is the highest number in the file. It exceeds newest if a crash has torn a write.
 	highest uint64
+	// repairs has new content for each free block with an invalid sector, by its position in blocks.
+	repairs map[int][]byte
 }
 
 // readRing returns the records that follow a checkpoint, or a [*CorruptError] for the file at path.
@@ -28,7 +30,12 @@ func readRing(path string, r ring, from checkpoint) (journalTail, error) {
 	corrupt := func(number uint64, problem string) (journalTail, error) {
 		return journalTail{}, &CorruptError{File: path, Location: fmt.Sprintf("record %d", number), Problem: problem}
 	}
+	var repairs map[int][]byte
 	found, highest, err := r.index(path, from.blocks)
+	if err != nil {
+		r, repairs = r.repaired(from.moved)
+		found, highest, err = r.index(path, from.blocks)
+	}
 	if err != nil {
 		return journalTail{}, err
 	}
@@ -36,7 +43,7 @@ func readRing(path string, r ring, from checkpoint) (journalTail, error) {
 		return corrupt(from.moved, "the file is older than "+LogFile+", or belongs to another log")
 	}
 
-	tail := journalTail{newest: from.moved, highest: highest}
+	tail := journalTail{newest: from.moved, highest: highest, repairs: repairs}
 	var changes []LogChange // the newest first
 	for number := highest; number != from.moved; {
 		position, exists := found[number]
@@ -71,8 +78,50 @@ func readRing(path string, r ring, from checkpoint) (journalTail, error) {
 	return tail, nil
 }
 
+// repaired returns r with a blank sector for each invalid one in a free block, and the blocks that have changed. It does
+// not modify r.
+func (r ring) repaired(moved uint64) (_ ring, repairs map[int][]byte) {
+	for position := range len(r) / blockBytes * blockSectors {
+		if r.isValid(position) {
+			continue
+		}
+		block := position / blockSectors
+		number, isFree := r.freeBlockNumber(block, moved)
+		if !isFree {
+			continue
+		}
+		if repairs == nil {
+			r, repairs = slices.Clone(r), map[int][]byte{}
+		}
+		clear(r.sector(position))
+		sectorHeader{number: number}.stamp(r.sector(position), position)
+		repairs[block] = r[block*blockBytes:][:blockBytes]
+	}
+	return r, repairs
+}
+
+// freeBlockNumber reports whether a block has valid sectors, and only of moved records. If so, it returns the number of
+// one. A record fills whole blocks, so a later one that was acknowledged there would have replaced all of them.
+func (r ring) freeBlockNumber(block int, moved uint64) (number uint64, isFree bool) {
+	for position := block * blockSectors; position < (block+1)*blockSectors; position++ {
+		if !r.isValid(position) {
+			continue
+		}
+		number, isFree = r.header(position).number, true
+		if number > moved {
+			return 0, false
+		}
+	}
+	return number, isFree
+}
+
+func (r ring) isValid(position int) bool {
+	s := r.sector(position)
+	return binary.BigEndian.Uint32(s) == sumSector(s, position)
+}
+
 // index verifies the size and all checksums. It returns the position of one sector of each record, and the highest
-// number. An invalid sector is always corruption, because nothing shows what it has held.
+// number.
 func (r ring) index(path string, blocks int) (found map[uint64]int, highest uint64, err error) {
 	if len(r) != blocks*blockBytes {
 		problem := fmt.Sprintf("file does not have %d bytes", blocks*blockBytes)
@@ -80,8 +129,7 @@ func (r ring) index(path string, blocks int) (found map[uint64]int, highest uint
 	}
 	found = map[uint64]int{}
 	for position := range r.sectors() {
-		s := r.sector(position)
-		if binary.BigEndian.Uint32(s) != sumSector(s, position) {
+		if !r.isValid(position) {
 			return nil, 0, &CorruptError{File: path, Location: fmt.Sprintf("sector %d", position), Problem: "checksum mismatch"}
 		}
 		number := r.header(position).number

@@ -1,6 +1,7 @@
 package storage_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"os"
@@ -11,12 +12,14 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/internal/test/memdir"
 )
 
@@ -67,6 +70,31 @@ func TestOpenRejectsADamagedJournalAfterACrash(t *testing.T) {
 		require.False(t, r.VoteKnown(), "the vote in raft.db is outdated")
 		checkUnchanged(t, dir, before)
 	}
+}
+
+func TestOpenRepairsAnUnusedSectorAfterACrash(t *testing.T) {
+	dir, _ := crashedWithJournal(t)
+	path := filepath.Join(dir, storage.JournalFile)
+	intact, err := os.ReadFile(path)
+	require.NoError(t, err)
+	damaged := bytes.Clone(intact)
+	damaged[len(damaged)-100] ^= 1
+	require.NoError(t, os.WriteFile(path, damaged, 0o600))
+
+	before := tree(t, dir)
+	require.NoError(t, inspect(t, dir).LogErr)
+	checkUnchanged(t, dir, before)
+
+	var logged logtest.Buffer
+	cfg := config(t, dir)
+	cfg.Logger = hclog.New(&hclog.LoggerOptions{Output: &logged})
+	s := open(t, cfg)
+	checkLog(t, s.Logs, entries(1, 9, 1))
+	require.Equal(t, "n2", readVote(t, s).candidate)
+	require.Contains(t, logged.String(), "repairing corrupt sectors")
+	repaired, err := os.ReadFile(path)
+	require.NoError(t, err)
+	require.True(t, bytes.Equal(intact, repaired), "the journal was not repaired")
 }
 
 // An older binary may have used raft.db since the stop, so nothing in the journal may count.
