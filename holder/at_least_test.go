@@ -64,6 +64,22 @@ func TestAtLeastFreesTheKeyBeforeTheTTL(t *testing.T) {
 	})
 }
 
+// The minimum is shorter than the TTL, or longer. It never postpones the deadline.
+func TestAtLeastHoldsAtEveryScale(t *testing.T) {
+	for _, ttl := range ttlRange() {
+		for _, d := range []time.Duration{lease.MinTTL, 900 * time.Millisecond, time.Hour} {
+			withHarness(t, func(t *testing.T, w *harness) {
+				h := w.holder("a", w.replicaClock(), ttlAndMargin(ttl, 0))
+				l, err := h.Acquire(t.Context(), testKey, holder.WithAtLeast(d))
+				require.NoError(t, err)
+				assert.Equal(t, ttl-ttl/5, l.Remaining(), "TTL %v, at least %v", ttl, d)
+				require.NoError(t, l.Release(t.Context()))
+				assert.GreaterOrEqual(t, w.record().Remaining, d, "TTL %v", ttl)
+			})
+		}
+	}
+}
+
 // longPoll grants a key a whole TTL of the holder after the request was sent.
 type longPoll struct{ lease.Store }
 

@@ -57,10 +57,19 @@ func TestConfigReportsEveryProblem(t *testing.T) {
 }
 
 func TestMarginDefaultsToFifthOfTTL(t *testing.T) {
-	withHarness(t, func(t *testing.T, w *harness) {
-		l := acquire(t, w.holder("r1", w.replicaClock(), func(c *holder.Config) { c.Margin = 0 }), testKey)
-		assert.Equal(t, ttl*4/5, l.Remaining(), "remaining")
-	})
+	for _, ttl := range ttlRange() {
+		for _, late := range []time.Duration{0, 1} { // the process is paused, so only Check can notice the deadline
+			withHarness(t, func(t *testing.T, w *harness) {
+				manual := func(c *holder.Config) { c.Renewal = holder.Manual }
+				l := acquire(t, w.holder("r1", w.replicaClock(), ttlAndMargin(ttl, 0), manual), testKey)
+				assert.Equal(t, ttl*4/5, l.Remaining(), "remaining")
+				w.advance(ttl*4/5 - 1)
+				assert.NoError(t, l.Check(), "TTL %v, before the deadline", ttl)
+				w.advance(1 + late)
+				assert.Error(t, l.Check(), "TTL %v, %v after the deadline", ttl, late)
+			})
+		}
+	}
 }
 
 func TestErrorCodes(t *testing.T) {

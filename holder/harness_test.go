@@ -25,6 +25,11 @@ const (
 	testKey = "acme/tenant-7"
 )
 
+// ttlRange returns TTLs from the smallest to the largest, some of them not round.
+func ttlRange() []time.Duration {
+	return []time.Duration{lease.MinTTL, 101 * time.Millisecond, 1999 * time.Millisecond, ttl, time.Hour, lease.MaxTTL}
+}
+
 // harness is an in-memory store with fault injection. It runs in a synctest bubble, which also
 // detects leaked goroutines.
 //

@@ -186,6 +186,30 @@ func TestHardDeadlineFiresOnceHalfwayThroughMargin(t *testing.T) {
 	})
 }
 
+// Renewals fail from the start. The work is canceled when a fifth of the TTL remains, and is overdue at a tenth.
+func TestRunMeetsItsDeadlinesAtEveryTTL(t *testing.T) {
+	for _, ttl := range ttlRange() {
+		if ttl > time.Minute { // the holder reads its clock several times a second
+			continue
+		}
+		withLiveHarness(t, func(t *testing.T, w *harness) {
+			h := w.holder("r1", lease.NewSystemClock(), ttlAndMargin(ttl, 0))
+			w.faulty.FailAll(leasetest.Renew, leasetest.Fault{Err: lease.ErrUnavailable})
+			start := time.Now()
+			var canceled, overdue time.Duration
+			err := h.Run(t.Context(), testKey, func(ctx context.Context, _ *holder.Lease) error {
+				<-ctx.Done()
+				canceled = time.Since(start)
+				time.Sleep(ttl)
+				return nil
+			}, holder.WithHardDeadline(func(*holder.Lease) { overdue = time.Since(start) }))
+			wantCode(t, "result", err, lease.CodeFenced)
+			assert.Equal(t, ttl-ttl/5, canceled, "canceled, with a TTL of %v", ttl)
+			assert.Equal(t, ttl-ttl/10, overdue, "overdue, with a TTL of %v", ttl)
+		})
+	}
+}
+
 func TestHardDeadlineFiresOnceAfterEviction(t *testing.T) {
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		h := w.holder("r1", lease.NewSystemClock())

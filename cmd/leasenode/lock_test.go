@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"strings"
 	"testing"
 	"time"
@@ -107,6 +108,44 @@ func TestLockSkipsOnlyAHeldKey(t *testing.T) {
 	for _, fault := range []leasetest.Fault{{Err: lease.ErrUnavailable}, {LoseResponse: true}} {
 		faulty.FailAll(leasetest.Acquire, fault)
 		assert.Equal(t, exitUnavailable, i.run("lock", "taken", "--skip-if-held", "--timeout", "50ms", "--", "true").code, "outage")
+	}
+}
+
+func lockTTLs() []time.Duration {
+	return []time.Duration{lease.MinTTL, 101 * time.Millisecond, 1999 * time.Millisecond, time.Minute, lease.MaxTTL}
+}
+
+// As the help says, the command gets SIGTERM when a fifth of the TTL remains, and SIGKILL when a tenth does.
+func TestLockStopsItsCommandWithinEveryTTL(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		a := &app{process: process{stderr: &logtest.Buffer{}}, timeout: 5 * time.Second}
+		r := &lockCall{app: a, key: "free", owner: "o"}
+		l, err := awaitLock(t, r, fakeCluster{Store: storeWithHeldKey(t)})
+		require.NoError(t, err)
+		for _, r.ttl = range lockTTLs() {
+			command := r.commandFor(l)
+			assert.Equal(t, r.ttl/5, command.Margin, "margin of %v", r.ttl)
+			assert.Equal(t, r.ttl/10, command.Grace, "grace period of %v", r.ttl)
+		}
+	})
+}
+
+// lateGrants is a store whose grants have only a fifth of their TTL left.
+type lateGrants struct{ lease.Store }
+
+func (s lateGrants) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
+	result, err := s.Store.Acquire(ctx, req)
+	result.Remaining = req.TTL / 5
+	return result, err
+}
+
+// The guard counts from the holder's deadline, so the holder must keep the same margin.
+func TestLockUsesNoGrantWithinItsMargin(t *testing.T) {
+	for _, ttl := range lockTTLs() {
+		store, _ := pausedStore()
+		got := invocation{cluster: fakeCluster{Store: lateGrants{store}}}.run("lock", "k", "--wait=0s", "--ttl", ttl.String(), "--", "true")
+		assert.Equal(t, exitLost, got.code, "TTL %v: %s", ttl, got.stderr)
+		assert.Contains(t, got.stderr, "arrived too late", "TTL %v", ttl)
 	}
 }
 

@@ -1,6 +1,7 @@
 package core_test
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -126,4 +127,19 @@ func TestRenewalBeforeADetachmentDoesNotPostponeTheNext(t *testing.T) {
 	w.core.Forgotten(&l.Lease, lease.Outcome{Err: lease.ErrOutcomeUnknown})
 	require.NoError(t, w.core.Renewed(r, w.renew(w.core.Request(r))))
 	require.Equal(t, w.now, w.core.Next()) // the core has work to do now
+}
+
+// A release keeps the key for the minimum time plus 1% for drift, and for a margin if its work may still be running.
+func TestReleaseKeepsTheKeyAtEveryScale(t *testing.T) {
+	for _, d := range []time.Duration{lease.MinTTL, 1999 * time.Millisecond, time.Hour, 23 * time.Hour} {
+		w := scale{ttl: d, margin: d / 5, pageSize: 1}.newWorld(t, 1)
+		for i, unsupervised := range []bool{false, true} {
+			l := &held{grant: w.cluster.acquire(fmt.Sprint(i), d)}
+			l.Lease = core.Lease{Key: l.grant.key, Epoch: l.grant.epoch, Handle: l}
+			require.True(t, w.core.Grant(&l.Lease, core.Acquire{Began: w.now, TTL: d, Unsupervised: unsupervised}, w.result(l.grant)))
+			require.Equal(t, time.Duration(i)*d/5, w.core.ReleaseRequest(&l.Lease).Keep, "TTL %v", d)
+			w.core.KeepFor(&l.Lease, d)
+			require.Equal(t, d+d/100, w.core.ReleaseRequest(&l.Lease).Keep, "at least %v", d)
+		}
+	}
 }

@@ -5,7 +5,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
+
+	"github.com/leasenode/leasenode/lease"
 )
 
 // A lease ends at the time of its request plus the remaining time in the response. The work must stop at the deadline,
@@ -90,6 +93,23 @@ func TestMarginGrowsWithAGrantBeyondTheTTL(t *testing.T) {
 	} {
 		if got := timing.deadline(timing.countable(remaining)); got != want {
 			t.Errorf("deadline with %v remaining: got %v, want %v", remaining, got, want)
+		}
+	}
+}
+
+// At any TTL and margin, a holder whose clock is slow by margin / TTL reaches its deadline before the grant ends. The
+// hard deadline leaves half of the margin.
+func TestMarginHoldsAtEveryScale(t *testing.T) {
+	for _, ttl := range []time.Duration{lease.MinTTL, 101 * time.Millisecond, 999 * time.Millisecond, time.Minute, lease.MaxTTL} {
+		for _, margin := range []time.Duration{2, ttl / 100, ttl / 5, ttl - time.Millisecond} {
+			timing := Timing{TTL: ttl, Margin: margin}
+			require.Equal(t, margin/2, timing.UntilHardDeadline(Held, 0), "%+v", timing)
+			require.Zero(t, timing.UntilHardDeadline(Fenced, -margin/2), "%+v", timing)
+			for _, left := range []time.Duration{0, 1, margin, ttl - 1, ttl, ttl + time.Millisecond, 3 * ttl} {
+				require.Equal(t, min(left, ttl)-margin, timing.deadline(timing.end(0, left)), "%+v, %v left", timing, left)
+				want := max(float64(margin), float64(left)*float64(margin)/float64(ttl))
+				require.InDelta(t, want, float64(left-timing.deadline(timing.countable(left))), 2, "%+v, %v granted", timing, left)
+			}
 		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/bubble"
+	"github.com/leasenode/leasenode/internal/test/memdir"
 )
 
 // witnessRig is a cluster of three whose n1 gets reported as rolled back, and restarts.
@@ -24,7 +25,7 @@ type witnessRig struct {
 
 func newWitnessRig(t *testing.T) *witnessRig {
 	r := &witnessRig{t: t}
-	r.n1, r.n2, r.n3 = offlinePort(t, t.TempDir(), "n1"), offlinePort(t, t.TempDir(), "n2"), offlinePort(t, t.TempDir(), "n3")
+	r.n1, r.n2, r.n3 = offlinePort(t, memdir.New(t), "n1"), offlinePort(t, memdir.New(t), "n2"), offlinePort(t, memdir.New(t), "n3")
 	m := InitialMembership(tableOf(r.n1, r.n2, r.n3))
 	require.NoError(t, errors.Join(r.n1.SetMembership(m), r.n2.SetMembership(m), r.n3.SetMembership(m)))
 	return r
@@ -83,6 +84,37 @@ func TestWitnessIsAwaitedAfterARestart(t *testing.T) {
 	})
 }
 
+// A report must outlast a restart whenever it arrives, whatever it says, and whoever makes it.
+func TestWitnessIsRecordedInEveryState(t *testing.T) {
+	for state, prepare := range map[string]func(*witnessRig){
+		"starting": func(*witnessRig) {},
+		"voting":   func(r *witnessRig) { require.NoError(r.t, <-r.restart()) },
+		"stopping": func(r *witnessRig) { r.report(r.n2) },
+	} {
+		for evidence, add := range map[string]func(*Handshake){
+			"later start": func(h *Handshake) { h.LastStarts = claimLaterStart("n1", 99) },
+			"duplicate":   func(h *Handshake) { h.Rejection = duplicateProcess },
+		} {
+			t.Run(state+", "+evidence, func(t *testing.T) {
+				bubble.Test(t, func(t *testing.T) {
+					r := newWitnessRig(t)
+					added := sponsor(t, r.n1, "n4") // its raft ID is not its name
+					prepare(r)
+					for _, witness := range []*Port{added, r.n3} {
+						h := witness.newHandshake(PurposeProbe)
+						add(&h)
+						var rolledBack *RolledBackError
+						require.ErrorAs(t, r.n1.acceptHandshake(h), &rolledBack)
+						require.Equal(t, state == "voting", rolledBack.MayHaveVoted)
+					}
+					r.requireWaiting(r.restart(), "reported")
+					require.Subset(t, r.n1.cfg.Identity.Witnesses(), []string{"n3", added.cfg.Identity.ServerID()})
+				})
+			})
+		}
+	}
+}
+
 // Copies of n2 and n3 have reported n1, the second when n1 was already stopping. The real members clear that.
 func TestWitnessesEachWithdrawTheirReport(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
@@ -101,6 +133,27 @@ func TestWitnessesEachWithdrawTheirReport(t *testing.T) {
 		r.up.Clear()
 		require.NoError(t, <-r.restart())
 	})
+}
+
+// Only the nonce identifies a start, and a witness withdraws only its own report.
+func TestWitnessIsClearedOnlyByItsOwnAcceptance(t *testing.T) {
+	r := newWitnessRig(t)
+	for _, id := range []string{"n", "n2", "n22", "n2@x"} {
+		require.NoError(t, r.n1.cfg.Identity.recordWitness(id))
+	}
+	n1 := offlinePort(t, dirOf(r.n1), "n1")
+	own := n1.cfg.Identity.handshake()
+	accept := func(nonce string) {
+		n1.clearWitness("n2", Handshake{LastStarts: map[string]LastStart{"n1": {StartCount: own.StartCount, ProcessNonce: nonce}}})
+	}
+	for _, other := range []string{"", mark(own.ProcessNonce), own.ProcessNonce + "x", r.n1.cfg.Identity.ProcessNonce} {
+		accept(other)
+		require.Len(t, n1.cfg.Identity.Witnesses(), 4, "nonce %q", other)
+	}
+	accept(own.ProcessNonce)
+	for _, p := range []*Port{n1, offlinePort(t, dirOf(n1), "n1")} {
+		require.ElementsMatch(t, []string{"n", "n22", "n2@x"}, p.cfg.Identity.Witnesses())
+	}
 }
 
 func TestWitnessThatWasReplacedNeedsAnOperator(t *testing.T) {

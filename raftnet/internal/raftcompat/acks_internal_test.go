@@ -110,6 +110,18 @@ func TestAcksOfOtherTermsDoNotConfirm(t *testing.T) {
 	}
 }
 
+func TestAcksNeedAQuorumOfAnySize(t *testing.T) {
+	all := []raft.ServerID{"a", "b", "c", "d", "e", "f", "g"}
+	for size := 1; size <= len(all); size++ {
+		tracker := newAckTracker(&heldTransport{})
+		for responded, id := range all[:size] {
+			tracker.record(id, ack{term: 7, sent: 1})
+			confirmed := tracker.Confirmed(ReadBarrier{Term: 7}, "a", all[:size])
+			assert.Equal(t, 2*(responded+1) > size, confirmed, "%d of %d voters", responded+1, size)
+		}
+	}
+}
+
 func TestFastPathsAreDisabled(t *testing.T) {
 	transport := noFastPaths{&heldTransport{}} // its embedded transport is nil: to reach it would panic
 	transport.SetHeartbeatHandler(func(raft.RPC) {})
@@ -151,5 +163,6 @@ func TestAcksMatchOnlyEntriesAcceptedInTerm(t *testing.T) {
 		<-held.arrived
 		assert.Equal(t, step.want, tracker.Matched("b", step.term), "step %d", i)
 		assert.Zero(t, tracker.Matched("b", step.term+1), "step %d, in the next term", i)
+		assert.Zero(t, tracker.Matched("b", step.term-1), "step %d, in the previous term", i)
 	}
 }

@@ -86,14 +86,49 @@ func TestDefeatedCandidateForgetsASilentLeader(t *testing.T) {
 func TestRequestsOfAnOldTermAreNotSent(t *testing.T) {
 	withNode(t, func(t *testing.T, n *Node) {
 		old := n.CurrentTerm()
-		forceElection(n)
-		synctest.Wait()
-		for _, err := range []error{
-			n.filter.AppendEntries("b", "b", &raft.AppendEntriesRequest{Term: old, PrevLogEntry: 1}, &raft.AppendEntriesResponse{}),
-			n.filter.InstallSnapshot("b", "b", &raft.InstallSnapshotRequest{Term: old}, &raft.InstallSnapshotResponse{}, nil),
-		} {
-			if !errors.Is(err, errStaleTerm) {
-				t.Errorf("request of an old term = %v, want %v", err, errStaleTerm)
+		for _, later := range []uint64{1, 2, 1 << 32} {
+			n.filter.becomeFollower(old + later)
+			for _, err := range []error{
+				n.filter.AppendEntries("b", "b", &raft.AppendEntriesRequest{Term: old, PrevLogEntry: 1}, &raft.AppendEntriesResponse{}),
+				n.filter.InstallSnapshot("b", "b", &raft.InstallSnapshotRequest{Term: old}, &raft.InstallSnapshotResponse{}, nil),
+			} {
+				require.ErrorIs(t, err, errStaleTerm, "%d terms later", later)
+			}
+		}
+	})
+}
+
+// appendTerm3 makes the log of n end with entry 3 of term 3.
+func appendTerm3(t *testing.T, n *Node) {
+	result := n.filter.call(raft.RPC{Command: &raft.AppendEntriesRequest{
+		RPCHeader: localHeader(), Term: 3, PrevLogEntry: 1, PrevLogTerm: 1,
+		Entries: []*raft.Log{{Index: 2, Term: 3}, {Index: 3, Term: 3}},
+	}})
+	require.True(t, result.Response.(*raft.AppendEntriesResponse).Success)
+}
+
+func TestUnknownCandidateNeedsANewerLog(t *testing.T) {
+	withNode(t, func(t *testing.T, n *Node) {
+		appendTerm3(t, n)
+		for term := uint64(1); term <= 5; term++ {
+			for index := uint64(1); index <= 5; index++ {
+				isNewer := term > 3 || (term == 3 && index > 3)
+				admitted := string(n.eligibleID([]byte("unknown"), term, index)) != "unknown"
+				require.Equal(t, isNewer, admitted, "entry %d of term %d", index, term)
+			}
+		}
+	})
+}
+
+// The entries after a request may be left from an older leader.
+func TestAppendCommitsNothingBeyondItself(t *testing.T) {
+	withNode(t, func(t *testing.T, n *Node) {
+		for _, length := range []uint64{0, 1, 2, 64} {
+			for _, commit := range []uint64{1, length + 1, length + 2, 1 << 32} {
+				request := &raft.AppendEntriesRequest{Term: 1, PrevLogEntry: 1, PrevLogTerm: 1, LeaderCommitIndex: commit}
+				request.Entries = make([]*raft.Log, length)
+				rewritten := n.rewriteRequest(request).(*raft.AppendEntriesRequest)
+				require.Equal(t, min(commit, 1+length), rewritten.LeaderCommitIndex, "%d entries, commit %d", length, commit)
 			}
 		}
 	})
@@ -101,34 +136,37 @@ func TestRequestsOfAnOldTermAreNotSent(t *testing.T) {
 
 // startTransfer sends n a snapshot with the content data, and returns when the transfer has ended or is blocked.
 // The channel is empty until n has responded.
-func startTransfer(n *Node, data io.Reader) <-chan raft.RPCResponse {
+func startTransfer(n *Node, term uint64, data io.Reader) <-chan raft.RPCResponse {
 	response := make(chan raft.RPCResponse, 1)
 	n.filter.forward(raft.RPC{Reader: data, RespChan: response, Command: &raft.InstallSnapshotRequest{
-		RPCHeader: localHeader(), SnapshotVersion: raft.SnapshotVersionMax, Term: 1, LastLogIndex: 9, LastLogTerm: 1,
+		RPCHeader: localHeader(), SnapshotVersion: raft.SnapshotVersionMax, Term: term, LastLogIndex: 9, LastLogTerm: 1,
 		Configuration: raft.EncodeConfiguration(twoVoters()), Size: 1,
 	}})
 	synctest.Wait()
 	return response
 }
 
+// A transfer of term 3 stalls. A deposed leader must not interrupt it.
 func TestTransferSupersedesAStalledOne(t *testing.T) {
-	withNode(t, func(t *testing.T, n *Node) {
-		data, sender := io.Pipe()
-		stalled := startTransfer(n, data)
-		if len(startTransfer(n, io.MultiReader())) == 0 {
-			t.Error("the second transfer waits for the first")
-		}
-		_ = sender.Close()
-		if err := (<-stalled).Error; !errors.Is(err, errSuperseded) {
-			t.Errorf("first transfer = %v, want %v", err, errSuperseded)
-		}
-	})
+	for term := uint64(1); term <= 5; term++ {
+		withNode(t, func(t *testing.T, n *Node) {
+			data, sender := io.Pipe()
+			stalled := startTransfer(n, 3, data)
+			response := startTransfer(n, term, io.MultiReader())
+			if term >= 3 && len(response) == 0 {
+				t.Errorf("a transfer of term %d waits for the first", term)
+			}
+			_ = sender.Close()
+			require.Equal(t, term >= 3, errors.Is((<-stalled).Error, errSuperseded), "superseded by term %d", term)
+			require.Equal(t, term >= 3, errors.Is((<-response).Error, io.EOF), "the data of term %d was read", term)
+		})
+	}
 }
 
 func TestTakingASnapshotWaitsForATransfer(t *testing.T) {
 	withNode(t, func(t *testing.T, n *Node) {
 		data, sender := io.Pipe()
-		startTransfer(n, data)
+		startTransfer(n, 1, data)
 		done := make(chan error, 1)
 		go func() { done <- n.TakeSnapshot(func() error { return nil }) }()
 		synctest.Wait()

@@ -9,12 +9,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The log has entry 2 of term 1. If a snapshot ends with entry 2 of another term, the log up to there was never
+// The log has entry 2 of term 3. If a snapshot ends with entry 2 of another term, the log up to there was never
 // committed.
 func TestSnapshotDeletesConflictingEntries(t *testing.T) {
-	for term, wantFirst := range map[uint64]uint64{1: 1, 2: 3} {
+	for term, wantFirst := range map[uint64]uint64{1: 3, 2: 3, 3: 1, 4: 3, 3 + 1<<32: 3} {
 		log := raft.NewInmemStore()
-		require.NoError(t, log.StoreLogs([]*raft.Log{{Index: 1, Term: 1}, {Index: 2, Term: 1}, {Index: 3, Term: 1}}))
+		require.NoError(t, log.StoreLogs([]*raft.Log{{Index: 1, Term: 1}, {Index: 2, Term: 3}, {Index: 3, Term: 3}}))
 		require.NoError(t, (&snapshotStore{log: log}).deleteSuperseded(&raft.SnapshotMeta{Index: 2, Term: term}))
 		first, err := log.FirstIndex()
 		require.NoError(t, err)

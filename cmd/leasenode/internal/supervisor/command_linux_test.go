@@ -157,6 +157,22 @@ func TestRunStartsNothingWithoutTheLease(t *testing.T) {
 	require.NoFileExists(t, file)
 }
 
+// The guard gets the exact grace period. If it hangs, lock steps in after that, but before the margin is over.
+func TestGuardAndBackstopFitInEveryMargin(t *testing.T) {
+	for _, margin := range []time.Duration{20 * ms, 20200 * time.Microsecond, 2 * time.Second, 5 * time.Hour} {
+		g, err := Command{Args: []string{"true"}, Margin: margin, Grace: margin / 2}.startGuard(Watchdog(0))
+		require.NoError(t, err)
+		g.join()
+		require.Equal(t, (margin / 2).String(), g.cmd.Args[4])
+		for _, remaining := range []time.Duration{4 * margin, margin, 1} {
+			g.backstop.record(start, remaining)
+			require.Equal(t, remaining+margin*3/4, g.backstop.left(start), "margin %v", margin)
+			require.Equal(t, margin*3/4, g.backstop.leftAfterLoss(start), "margin %v", margin)
+			require.Zero(t, g.backstop.leftAfterLoss(start+remaining+margin*3/4), "margin %v", margin)
+		}
+	}
+}
+
 // TestClockIsBootTime, in package holder, shows that this type of clock counts a suspend.
 func TestClockOfLockCountsSuspend(t *testing.T) {
 	g, err := Command{Args: []string{"true"}}.startGuard(Watchdog(0))

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 )
 
@@ -141,6 +142,7 @@ func wantAction(t *testing.T, d *deadline, at time.Duration, want action) {
 // leaseModel is what the polls have revealed about a lease. For example, if a poll at 10 s gets the response
 // that 4 s are left, the lease ends at 14 s, however late that response arrives.
 type leaseModel struct {
+	grace   time.Duration
 	granted bool // a response has arrived
 	end     time.Duration
 }
@@ -164,7 +166,11 @@ func (m *leaseModel) check(t *rapid.T, now time.Duration, do action, delay time.
 		if now+delay > m.end {
 			t.Fatalf("delay = %v at %v, which is past the deadline %v", delay, now, m.end)
 		}
-	case now >= m.end+grace:
+	case now < m.end+m.grace:
+		if do != doKill && now+delay > m.end+m.grace {
+			t.Fatalf("delay = %v at %v, which is past the kill at %v", delay, now, m.end+m.grace)
+		}
+	default:
 		if do != doKill {
 			t.Fatalf("action = %v at %v, %v after the deadline, want doKill", do, now, now-m.end)
 		}
@@ -176,9 +182,10 @@ func (m *leaseModel) check(t *rapid.T, now time.Duration, do action, delay time.
 // The deadline is measured from the poll.
 func TestDeadlineIsNeverLate(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		d := deadline{grace: grace}
+		ttl := rapid.SampledFrom([]time.Duration{100 * ms, 101 * ms, time.Second, time.Minute, 24 * time.Hour}).Draw(t, "ttl")
+		d := deadline{grace: ttl / 10}
 		now := start
-		var model leaseModel
+		model := leaseModel{grace: d.grace}
 		var polledAt time.Duration
 		polling := false
 		for range rapid.IntRange(1, 60).Draw(t, "steps") {
@@ -190,9 +197,9 @@ func TestDeadlineIsNeverLate(t *testing.T) {
 			}
 
 			// Time passes, and the open poll may get its response.
-			now += time.Duration(rapid.Int64Range(1, int64(400*ms)).Draw(t, "later"))
+			now += time.Duration(rapid.Int64Range(1, int64(ttl*2/5)).Draw(t, "later"))
 			if polling && rapid.Bool().Draw(t, "responded") {
-				left := time.Duration(rapid.Int64Range(1, int64(time.Second)).Draw(t, "left"))
+				left := time.Duration(rapid.Int64Range(1, int64(ttl)).Draw(t, "left"))
 				if !d.mustStop() { // after a fence, a response extends nothing
 					model.extendTo(polledAt + left)
 				}
@@ -201,6 +208,25 @@ func TestDeadlineIsNeverLate(t *testing.T) {
 			}
 		}
 	})
+}
+
+// lock responds once, and then falls silent. The guard sleeps as long as it is told to.
+func TestDeadlineIsExactAtEveryTTL(t *testing.T) {
+	for _, ttl := range []time.Duration{100 * ms, 101 * ms, 1999 * ms, time.Hour} {
+		for _, remaining := range []time.Duration{1, ms, ttl / 3, ttl * 4 / 5} {
+			d := deadline{grace: ttl / 10}
+			d.next(start)
+			d.update(remaining)
+			doneAt := map[action]time.Duration{}
+			for now := start; doneAt[doKill] == 0; {
+				do, delay := d.next(now)
+				doneAt[do] = now - start
+				now += delay
+			}
+			require.Equal(t, remaining, doneAt[doFence], "TTL %v", ttl)
+			require.Equal(t, remaining+ttl/10, doneAt[doKill], "TTL %v, %v remaining", ttl, remaining)
+		}
+	}
 }
 
 // If the guard hangs, the lock process kills the command itself, and backstop says when. The guard's time counts from
