@@ -1,6 +1,9 @@
 package mutants
 
-import "cmp"
+import (
+	"cmp"
+	"slices"
+)
 
 // holderCore are mutants of the holder's core. Unless they name a test, TestCoreMatchesModel catches them. If the
 // models in docs/spec have the same rule, its name there follows in parentheses.
@@ -384,4 +387,41 @@ func holderCore() []Mutant {
 		table[i].Test = cmp.Or(m.Test, "TestCoreMatchesModel")
 	}
 	return table
+}
+
+// coreScales are mutants of the holder's core that are correct for typical values, and wrong for small or large ones.
+func coreScales() []Mutant {
+	const pkg = "./holder/internal/core"
+	return slices.Concat(
+		guardsOf(pkg, "TestCoreMatchesModel", "safety does not depend on the size of a TTL, an epoch or a page", []guard{
+			{
+				"long-margin-is-capped", "timing.go",
+				"return end - t.Margin }", "return end - min(t.Margin, time.Minute) }",
+			},
+			{
+				"session-counts-requested-ttl", "session_renewal.go",
+				"end(sent, result.Remaining)", "end(sent, c.config.TTL)",
+			},
+			{
+				"long-page-is-read-in-part", "session_renewal.go",
+				"key := range keys {", "key := range keys[:min(len(keys), 1000)] {",
+			},
+			{
+				"large-epochs-compare-inexactly", "lease_renewal.go",
+				"result.Record.Epoch != l.Epoch", "float64(result.Record.Epoch) != float64(l.Epoch)",
+			},
+		}),
+		guardsOf(pkg, "TestMarginHoldsAtEveryScale", "the deadlines leave their part of any margin", []guard{
+			{
+				"hard-deadline-has-a-minimum", "timing.go",
+				"untilDeadline + t.Margin/2", "untilDeadline + max(t.Margin/2, 50*time.Millisecond)",
+			},
+		}),
+		guardsOf(pkg, "TestReleaseKeepsTheKeyAtEveryScale", "a release keeps the key for the whole margin", []guard{
+			{
+				"shutdown-margin-is-capped", "lease_calls.go",
+				"max(req.Keep, c.config.Margin)", "max(req.Keep, min(c.config.Margin, 5*time.Second))",
+			},
+		}),
+	)
 }

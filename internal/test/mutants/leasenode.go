@@ -28,3 +28,14 @@ func recoveries() []Mutant {
 		},
 	}
 }
+
+// lockDeadlines are mutants of lock that let a command outlive a short lease.
+func lockDeadlines() []Mutant {
+	const pkg = "./cmd/leasenode"
+	return guardsOf(pkg, "TestLockStopsItsCommandWithinEveryTTL", "the command is killed when a tenth of the TTL remains", []guard{
+		{
+			"lock-grace-has-a-minimum", "lock.go",
+			"return r.margin() / 2 }", "return max(r.margin()/2, 100*time.Millisecond) }",
+		},
+	})
+}

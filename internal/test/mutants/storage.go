@@ -31,3 +31,40 @@ func journals() []Mutant {
 		}),
 	)
 }
+
+// diskFaults are mutants of package storage that mishandle a failed system call or a corrupt sector.
+func diskFaults() []Mutant {
+	const pkg = "./internal/consensus/storage"
+	return slices.Concat(
+		guardsOf(pkg, "TestFailedSystemCallIsNeverAcknowledged", "a failed write or sync is final", []guard{
+			{
+				"journal-sync-is-retried", "journal_linux.go",
+				"err := unix.Fdatasync(int(f.Fd()))\n",
+				"err := unix.Fdatasync(int(f.Fd()))\nif errors.Is(err, unix.EIO) { err = unix.Fdatasync(int(f.Fd())) }\n",
+			},
+			{
+				"journal-write-error-dropped", "journal.go",
+				"int64(start)*blockBytes); err != nil {", "int64(start)*blockBytes); errors.Is(err, io.ErrShortWrite) {",
+			},
+		}),
+		guardsOf(pkg, "TestFailedSystemCallFailsAStart", "a node relies only on what it has synced", []guard{
+			{
+				"journal-resume-sync-error-dropped", "journal_open.go",
+				"return j.file.Sync()", "_ = j.file.Sync()\nreturn nil",
+			},
+		}),
+		guardsOf(pkg, "TestFailedSystemCallFailsASnapshot", "a snapshot counts only once it is synced", []guard{
+			{"checksum-file-sync-error-dropped", "snapshot.go", "err = f.Sync()", "_ = f.Sync()"},
+		}),
+		guardsOf(pkg, "TestJournalRepairsOnlyFreeBlocks", "only a block that the log does not need is repaired", []guard{
+			{"journal-repairs-needed-block", "journal_read.go", "if number > moved {", "if false {"},
+			{"journal-repairs-unknown-block", "journal_read.go", "return number, isFree", "return number, true"},
+		}),
+		guardsOf(pkg, "TestOpenRepairsAnUnusedSectorAfterACrash", "a repair reaches the disk", []guard{
+			{
+				"journal-repair-is-not-written", "journal_open.go",
+				"j.writeBlocks(content, block)", "j.writeBlocks(content[:0], block)",
+			},
+		}),
+	)
+}
