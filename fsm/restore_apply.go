@@ -146,7 +146,7 @@ func (m *meta) restoreObstacle() string {
 		return "another restore is in progress: resume it with the same file and flags, or initialize a new cluster"
 	case phase == restoreFinished:
 		return "the cluster was already restored from a different file or with different flags: " +
-			"restore into a new cluster"
+			"restore into a new cluster (leasenode init --restore)"
 	case m.keys > 0 || m.baseEpoch > 0:
 		return "the cluster has granted leases or has an epoch floor, so a restore could reuse epochs: " +
 			"restore into a new cluster (leasenode init --restore)"
