@@ -109,7 +109,8 @@ func (c *caller) loop(ctx context.Context) {
 			continue
 		}
 		c.sleepUntil(ctx, next, c.tenant.database.AlarmsChanged())
-		if pause -= c.now() - began; !next.IsZero() {
+		pause -= c.now() - began
+		if !next.IsZero() {
 			pause = min(pause, next.Sub(c.wall()))
 		}
 		wakeup.Sleep(ctx, pause)
@@ -192,7 +193,8 @@ func (c *caller) callIfDue(route *ondemand.Route[tenant]) bool {
 	sending, stop := context.WithTimeoutCause(ctx, calls.Timeout(c.HangTimeout), errAlarmTimeout)
 	defer stop()
 	status, err := c.send(sending, route)
-	if call.TimedOut = err != nil && context.Cause(sending) == errAlarmTimeout; call.TimedOut {
+	call.TimedOut = err != nil && context.Cause(sending) == errAlarmTimeout
+	if call.TimedOut {
 		err = fmt.Errorf("%w after %v", errAlarmTimeout, calls.Timeout(c.HangTimeout))
 	}
 	after, storeErr := c.readStored(ctx, route)

@@ -232,7 +232,8 @@ func (a *alarms) scanLoop(ctx context.Context) {
 		if isNeeded && a.now() >= earliest {
 			scannedAt = a.now()
 			err := a.scan(ctx)
-			if isNeeded = err != nil; isNeeded && ctx.Err() == nil {
+			isNeeded = err != nil
+			if isNeeded && ctx.Err() == nil {
 				a.Log.Warn("cannot read the times of the alarms from the store", "error", err)
 			}
 			earliest = a.now() + min(max(minScanInterval, scanPause*(a.now()-scannedAt)), minWakerTerm)

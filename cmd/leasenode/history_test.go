@@ -72,7 +72,8 @@ func TestHistoryEndsWhileEntriesKeepArriving(t *testing.T) {
 		}
 		pages := 0
 		busy := leasetest.Override{Store: store, OnHistory: func(ctx context.Context, req lease.HistoryRequest) (lease.HistoryPage, error) {
-			if pages++; pages > 1 && pages < 20 {
+			pages++
+			if pages > 1 && pages < 20 {
 				clock.Advance(time.Minute)
 				acquire()
 			}

@@ -58,7 +58,8 @@ func TestAlarmTakesEffectOnceAndShowsAnEarlyCall(t *testing.T) {
 		request := httptest.NewRequest(http.MethodPost, target, nil)
 		request.Header.Set("Leasenode-Database", path)
 		response = httptest.NewRecorder()
-		if a.ServeHTTP(response, request); response.Code != http.StatusOK {
+		a.ServeHTTP(response, request)
+		if response.Code != http.StatusOK {
 			t.Fatalf("%s: %s", target, response.Body)
 		}
 	}

@@ -96,7 +96,8 @@ func TestAlarmsAreReadAgainAfterAnyChangeToThem(t *testing.T) {
 					o.stop()
 					o = r.start(acme)
 				}
-				if o.flush(); !o.copy.AlarmsChanged() {
+				o.flush()
+				if !o.copy.AlarmsChanged() {
 					skipped++
 				}
 				want := o.query("SELECT '[' || coalesce(group_concat(1000 * at + 1, ' ' ORDER BY at), '') || ']' FROM leasenode_alarms")

@@ -93,7 +93,8 @@ func readLog(ctx context.Context, input io.Reader, e catalog.Entry, dir local.Di
 		if err := saveFile(ctx, dir, f, log); err != nil {
 			return uploads, err
 		}
-		if uploads[len(uploads)-1].Time, err = local.CaptureTime(ctx, f, dir.Read); err != nil {
+		uploads[len(uploads)-1].Time, err = local.CaptureTime(ctx, f, dir.Read)
+		if err != nil {
 			return uploads, err
 		}
 	}

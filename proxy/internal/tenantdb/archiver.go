@@ -178,7 +178,8 @@ func (a *archiver) addLog(ctx context.Context, dir local.Dir, log catalog.Entry,
 	if err := writeLog(ctx, packed, dir, files); err != nil {
 		return err
 	}
-	if log.Size, err = packed.Seek(0, io.SeekCurrent); err != nil {
+	log.Size, err = packed.Seek(0, io.SeekCurrent)
+	if err != nil {
 		return err
 	}
 	summary, err := dir.Merge(ctx, files[lastSnapshot:])
@@ -196,7 +197,8 @@ func (a *archiver) addLog(ctx context.Context, dir local.Dir, log catalog.Entry,
 func (a *archiver) put(ctx context.Context, e catalog.Entry, path string) (err error) {
 	var content *os.File
 	if path != "" {
-		if content, err = os.Open(path); err != nil {
+		content, err = os.Open(path)
+		if err != nil {
 			return err
 		}
 		defer content.Close()

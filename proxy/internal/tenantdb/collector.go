@@ -166,7 +166,8 @@ func (c *collector) archiveAndDelete(ctx context.Context, l listing) (deleted li
 
 	kept := slices.Concat(c.archive.entries.Kept(), a.archive.Kept())
 	garbage := listing{Catalog: config.garbage(a.catalog, kept), tempFiles: l.tempFiles}
-	if deleted, err = c.deleteListed(ctx, garbage); err != nil {
+	deleted, err = c.deleteListed(ctx, garbage)
+	if err != nil {
 		return listing{}, err
 	}
 	return deleted, archiveErr

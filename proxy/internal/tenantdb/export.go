@@ -154,7 +154,8 @@ func (r *restorer) restoreRequested(ctx context.Context, c catalog.Catalog, req 
 	result.Exact = true
 	isListed := slices.ContainsFunc(c.Files, func(f catalog.File) bool { return f.Version == req.Version })
 	if isListed {
-		if chain, err = r.restore(ctx, c, req.Version); !errors.Is(err, ErrCorrupt) { // or a log may have it too
+		chain, err = r.restore(ctx, c, req.Version)
+		if !errors.Is(err, ErrCorrupt) { // or a log may have it too
 			return chain, err
 		}
 		r.corrupt = nil

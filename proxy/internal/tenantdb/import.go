@@ -46,7 +46,8 @@ func (s *Snapshot) load(ctx context.Context, path string) (err error) {
 	if err := s.dir.Load(ctx, path); err != nil {
 		return err
 	}
-	if s.alarms, err = s.dir.ReadAlarms(ctx); err == nil {
+	s.alarms, err = s.dir.ReadAlarms(ctx)
+	if err == nil {
 		s.file, err = s.dir.Snapshot(ctx)
 	}
 	if err != nil {

@@ -143,7 +143,8 @@ func (s *Store) List(ctx context.Context, floors Floors, visit func(Summary) err
 		summary := Summary{
 			Key: t.key, Bytes: catalog.Bytes(l.Files) + archiveBytes[hash], NextAlarm: start, AlarmsUnknown: hasNote && start.IsZero(),
 		}
-		if batch = append(batch, undated{summary, t, l.Catalog}); len(batch) == maxUndated {
+		batch = append(batch, undated{summary, t, l.Catalog})
+		if len(batch) == maxUndated {
 			flush()
 		}
 	})

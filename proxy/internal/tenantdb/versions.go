@@ -53,7 +53,8 @@ func (s *Store) History(ctx context.Context, floors Floors, key string) (h Histo
 				uploads = append(uploads, catalog.Upload{File: chain[len(chain)-1]})
 			}
 		}
-		if uploads, _, err = t.readTimes(ctx, uploads); err != nil {
+		uploads, _, err = t.readTimes(ctx, uploads)
+		if err != nil {
 			return err
 		}
 
@@ -173,7 +174,8 @@ func (l *uploadLister) listRest(ctx context.Context) error {
 		if err == nil {
 			err = l.pass(ctx, logged, l.dir.Read)
 		}
-		if l.dir.RemoveFiles(filesOf(logged)); err != nil {
+		l.dir.RemoveFiles(filesOf(logged))
+		if err != nil {
 			return err
 		}
 	}
@@ -207,7 +209,8 @@ func (l *uploadLister) pass(ctx context.Context, uploads []catalog.Upload, fetch
 		if u.Previous != l.last.Version || u.Previous.IsZero() {
 			before = l.usedBytesOf(ctx, u.Previous)
 		}
-		if next.UsedBytes = cmp.Or(used[i], before); before > 0 {
+		next.UsedBytes = cmp.Or(used[i], before)
+		if before > 0 {
 			next.Change = new(next.UsedBytes - before)
 		}
 		l.last = next

@@ -46,7 +46,8 @@ func (d Dir) MergeAs(ctx context.Context, m Merging) (catalog.File, error) {
 			return merged, err
 		}
 		defer file.Close()
-		if inputs[i], err = readPagesOf(f, turnReader{file, turns}); err != nil {
+		inputs[i], err = readPagesOf(f, turnReader{file, turns})
+		if err != nil {
 			return merged, err
 		}
 	}
@@ -65,7 +66,8 @@ func (d Dir) MergeAs(ctx context.Context, m Merging) (catalog.File, error) {
 	if err := encodeLatest(ctx, output, header, inputs); err != nil {
 		return merged, errors.Join(err, os.Remove(output.Name()))
 	}
-	if merged.Size, err = output.Seek(0, io.SeekCurrent); err != nil {
+	merged.Size, err = output.Seek(0, io.SeekCurrent)
+	if err != nil {
 		return merged, err
 	}
 	return merged, errors.Join(output.Close(), os.Rename(output.Name(), d.FilePath(merged)))
