@@ -35,10 +35,13 @@ function timers(): Timers {
 
 const realPerformance = original('performance');
 
+// Sinon and most spies put a fake `now` on the real object, but leave its prototype alone.
+const realNow: () => number = Object.getPrototypeOf(realPerformance)?.now ?? realPerformance.now;
+
 /** An object, so that the package's own tests can replace its members to simulate time. */
 export const realTime = {
   /** Like `performance.now`. */
-  now: realPerformance.now.bind(realPerformance),
+  now: realNow.bind(realPerformance),
   /** Like `Date.now`. */
   wallNow: original('Date').now,
   queueMicrotask: original('queueMicrotask').bind(globalThis),

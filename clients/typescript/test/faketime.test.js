@@ -23,6 +23,7 @@ function mockTimers(t) {
 
 /** Fakes globals as @sinonjs/fake-timers does, for Sinon, Jest and Vitest. */
 function sinonTimers(t) {
+  t.mock.method(performance, 'now', () => 0); // on the original too, for node:perf_hooks
   const clock = {};
   const timers = ['setTimeout', 'clearTimeout', 'setInterval', 'clearInterval'];
   for (const name of [...timers, 'queueMicrotask', 'performance']) {
@@ -102,6 +103,14 @@ for (const [name, setUp] of Object.entries(setups)) {
     await assert.rejects(cutOff.get('k'), UnavailableError);
   });
 }
+
+// On macOS, no other clock would end a lease.
+test('a clock that is fake during the import is not remembered', (t) => {
+  sinonTimers(t);
+  load();
+  const { realTime } = require('../dist/cjs/realtime.js');
+  assert.ok(realTime.now() > 0);
+});
 
 test('only realtime.ts uses the global timers and clocks', () => {
   const src = new URL('../src/', import.meta.url);
