@@ -23,12 +23,16 @@ const maxLoggedMethodBytes = 32
 // clientLeft is the reason of a request whose client has not waited for the response.
 const clientLeft = "client_left"
 
+// statusClientLeft replaces the status of the error that such a client has never got, as in nginx.
+const statusClientLeft = 499
+
 // access is what the access log says about a request.
 type access struct {
 	began     time.Duration
 	epoch     uint64 // 0 until the request has reached its key's owner
 	status    int    // 0 until the response begins
 	reason    string // of a [failure]
+	owner     string // the host:port to which it was forwarded, if that may have executed it
 	ownerWait time.Duration
 	isStream  bool // see [isMostlyIdle]
 	reports   bool // a peer has asked for the timingHeader
@@ -75,10 +79,10 @@ func (a *access) addRead(waited time.Duration) {
 	}
 }
 
-// isMostlyIdle reports whether response is a WebSocket or a stream of events, whose pauses say nothing about the speed of
-// the application.
+// isMostlyIdle reports whether response may be a stream, whose pauses say nothing about the speed of the application. A
+// gRPC server normally sends its header with the first message.
 func isMostlyIdle(response *http.Response) bool {
-	return response.StatusCode == http.StatusSwitchingProtocols || isEventStream(response.Header)
+	return response.StatusCode == http.StatusSwitchingProtocols || isEventStream(response.Header) || isGRPC(response.Header)
 }
 
 // logAccess writes the line of a client's request that has ended. It omits the path, the query and the headers, because
@@ -89,7 +93,11 @@ func (p *proxy) logAccess(req *request) {
 	if duration < p.AccessLogMinimum {
 		return
 	}
-	fields := make([]slog.Attr, 0, 12)
+	status, bytes := a.status, a.bytes.Load()
+	if a.reason == clientLeft && status >= http.StatusBadRequest {
+		status, bytes = statusClientLeft, 0
+	}
+	fields := make([]slog.Attr, 0, 10)
 	if req.key != "" {
 		fields = append(fields, slog.String("key", p.leaseKey(req.key)))
 	}
@@ -98,12 +106,15 @@ func (p *proxy) logAccess(req *request) {
 	}
 	fields = append(fields,
 		slog.String("method", req.in.Method[:min(len(req.in.Method), maxLoggedMethodBytes)]),
-		slog.Int("status", a.status),
-		slog.Int64("bytes", a.bytes.Load()),
+		slog.Int("status", status),
+		slog.Int64("bytes", bytes),
 		milliseconds("total_ms", duration),
 		milliseconds("owner_ms", a.ownerWait),
 		milliseconds("application_ms", a.application.elapsed()),
 		milliseconds("store_ms", a.store.elapsed()))
+	if a.owner != "" {
+		fields = append(fields, slog.String("forwarded_to", a.owner))
+	}
 	h := req.Header()
 	if code, err := strconv.Atoi(cmp.Or(h.Get("Grpc-Status"), h.Get(http.TrailerPrefix+"Grpc-Status"))); err == nil {
 		fields = append(fields, slog.Int("grpc_status", code))

@@ -18,6 +18,7 @@ type accessLine struct {
 	Key, Method, Reason  string
 	Epoch, Status, Bytes int
 	Cut                  bool
+	ForwardedTo          string  `json:"forwarded_to"`
 	Total                float64 `json:"total_ms"`
 	Owner                float64 `json:"owner_ms"`
 	Application          float64 `json:"application_ms"`
@@ -61,6 +62,7 @@ func TestAccessLogIsTheSameThroughOneHopOrTwo(t *testing.T) {
 			time.Sleep(time.Second)
 			panic(http.ErrAbortHandler)
 		})
+		forwardedTo := map[*replica]string{other: "r1:80"}
 		other.get("/t/k/") // so that it knows the owner
 		for target, want := range map[string]accessLine{
 			"compute?3s":    {Status: 200, Bytes: 2, Total: 3000, Application: 3000},
@@ -73,6 +75,7 @@ func TestAccessLogIsTheSameThroughOneHopOrTwo(t *testing.T) {
 			want.Key, want.Epoch, want.Method = "tenants/k", 1, "POST"
 			for _, via := range []*replica{owner, other} {
 				line := via.logged(func() { s.do(via.post("/t/k/"+target, "")) })
+				want.ForwardedTo = forwardedTo[via]
 				if want.Reason != "" {
 					line.Bytes = 0
 				}
@@ -89,14 +92,14 @@ func TestAccessLogIsTheSameThroughOneHopOrTwo(t *testing.T) {
 				require.NoError(s, conn.Close())
 				<-closed
 			})
-			require.Equal(s, accessLine{Key: "tenants/k", Epoch: 1, Method: "GET", Status: 101, Bytes: 4, Total: 60_000}, line)
+			require.Equal(s, accessLine{Key: "tenants/k", Epoch: 1, Method: "GET", Status: 101, Bytes: 4, Total: 60_000, ForwardedTo: forwardedTo[via]}, line)
 
 			line = via.logged(func() {
 				ctx, cancel := context.WithTimeout(s.Context(), 2*time.Second)
 				defer cancel()
 				require.Equal(s, "failed", s.do(via.request("/t/k/wait?1m").WithContext(ctx)))
 			})
-			require.Equal(s, []any{"client_left", 2000.0}, []any{line.Reason, line.Application})
+			require.Equal(s, []any{"client_left", 499, 0, 2000.0}, []any{line.Reason, line.Status, line.Bytes, line.Application})
 		}
 	})
 }

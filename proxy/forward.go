@@ -180,6 +180,7 @@ func (r *relay) RoundTrip(out *http.Request) (*http.Response, error) {
 	response, err := r.proxy.peers.Send(r.ctx, out)
 	r.waitingSince.Store(int64(core.Never))
 	if errors.Is(err, httponce.ErrMaybeExecuted) || (err == nil && !isRejection(response)) {
+		r.request.access.owner = r.owner.Host
 		r.request.access.takeReport(response, r.proxy.now()-began)
 	}
 	switch {
