@@ -19,7 +19,7 @@ func TestGoldenForwarding(t *testing.T) {
 	const owner = "host-1234-ABCDEFGH"
 	var wire bytes.Buffer
 	out := httptest.NewRequest(http.MethodGet, "/", nil)
-	r := relay{request: &request{in: out, key: "a%20b"}, owner: new(url.URL), ownerName: owner}
+	r := relay{proxy: &proxy{Config: new(Config)}, request: &request{in: out, key: "a%20b"}, owner: new(url.URL), ownerName: owner}
 	r.rewrite(&httputil.ProxyRequest{Out: out})
 	require.NoError(t, out.Header.Write(&wire))
 	fmt.Fprintln(&wire, sign("", owner))

@@ -284,7 +284,7 @@ func TestListAndExecKnowOnlyTheTenantsThatExist(t *testing.T) {
 	s.succeed("forget", "tenants/erased", "--evict")
 
 	table := s.succeed("database", "list", "tenants", "--sqlite", s.store)
-	require.Regexp(t, `^KEY +STORED BYTES +LAST WRITE\ntenants/Other%20one +\d+ +20\S+Z\ntenants/k +\d+ +20\S+Z\n$`, table.stdout)
+	require.Regexp(t, `^KEY +STORED BYTES +LAST WRITE +NEXT ALARM\ntenants/Other%20one +\d+ +20\S+Z +-\ntenants/k +\d+ +20\S+Z +-\n$`, table.stdout)
 	require.Empty(t, table.stderr)
 	for _, key := range []string{"erased", "typo"} {
 		require.Contains(t, s.exec(key, "true").stderr, "has no data of tenants/"+key)

@@ -52,6 +52,7 @@ func TestMetricsMatchDocumentation(t *testing.T) {
 			// A histogram's series have suffixes.
 			base := regexp.MustCompile(`_(bucket|count|sum)$`).ReplaceAllString(name, "")
 			isOther := name == "leasenode_guard" || name == "leasenode_check" // a table and a function of sqlguard
+			isOther = isOther || name == "leasenode_alarms"                   // a tenant's table
 			isOther = isOther || strings.HasPrefix(name, "leasenode_proxy_")  // see TestProxyMetricsMatchDocumentation
 			isOther = isOther || (documented[name] && ofHolder.MatchString(name))
 			if !registered[name] && !registered[base] && !isOther {
