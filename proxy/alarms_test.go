@@ -19,7 +19,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder"
-	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy"
@@ -432,9 +431,12 @@ func TestAlarmsThatCannotBeReadAreLoggedOnce(t *testing.T) {
 }
 
 func TestAlarmsYieldToRequestsAndRespectTheCapacity(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts hundreds of tenants")
+	}
 	simulateAlarms(t, func(s *notesService) {
 		s.config.MaxKeys, s.config.IdleTimeout = 20, time.Hour
-		tenants := testsize.Pick(240, 180)
+		tenants := 240
 		first := s.start()
 		midnight := time.Now().Add(time.Minute)
 		for i := range tenants {

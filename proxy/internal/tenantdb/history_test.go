@@ -152,6 +152,9 @@ func (c *chronicle) withLogs() *replica {
 }
 
 func TestHistoryIsExactInACopyWithOtherTimes(t *testing.T) {
+	if testing.Short() {
+		t.Skip("makes hundreds of uploads")
+	}
 	chronicleTest(t, func(c *chronicle) {
 		r := c.withLogs()
 		paths, _ := c.files(pages)
@@ -524,6 +527,9 @@ func TestFormerOwnerArchivesNoStray(t *testing.T) {
 }
 
 func TestUploadsShowABadDelete(t *testing.T) {
+	if testing.Short() {
+		t.Skip("makes hundreds of uploads")
+	}
 	chronicleTest(t, func(c *chronicle) {
 		r := c.replica()
 		o := c.write(c.grown(r), 100)
