@@ -71,7 +71,7 @@ func TestAccessLogDelaysNoRequest(t *testing.T) {
 		"--service", "tenants", "--key", "/t/{key}/", "--keyless", "/", "--listen", address, "--upstream", owner.upstream,
 		"--access-log", "all")
 	owner.await("the proxy serves", func() bool { return owner.get("http://"+address+"/t/k/get") == "200 k1" })
-	for range 20 {
+	for range 200 { // enough lines to fill several batches
 		require.Equal(t, "200 k1", owner.get("http://"+address+"/t/k/get"))
 	}
 }
