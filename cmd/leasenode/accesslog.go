@@ -42,8 +42,8 @@ func (f *accessLogFlag) Set(s string) error {
 	return nil
 }
 
-// accessLog formats requests as hclog formats the other lines. hclog itself would add up to a quarter to the CPU time of a
-// request. It is safe for concurrent use.
+// accessLog formats requests as hclog formats the other lines. hclog itself is too slow for a line per request.
+// It is safe for concurrent use.
 type accessLog struct {
 	lines  *logqueue.Batch
 	isJSON bool
