@@ -74,6 +74,11 @@ func TestRealDiskFillsAndRecovers(t *testing.T) {
 	cfg := config(t, dir)
 	cfg.Free = nil
 	cfg.Reserve = 2 << 20
+	var backend storage.Backend
+	cfg.Wrap = func(b storage.Backend) storage.Backend {
+		backend = b
+		return b
+	}
 	filler := filepath.Join(dir, "filler") // is deleted later, to make room
 	require.NoError(t, os.WriteFile(filler, make([]byte, 16<<20), 0o600))
 	s := open(t, cfg)
@@ -97,6 +102,9 @@ func TestRealDiskFillsAndRecovers(t *testing.T) {
 	if _, ok := errors.AsType[*storage.FullError](fill()); !ok || !s.Full() {
 		t.Fatalf("Full() = %t, Err() = %v; want true after a FullError", s.Full(), s.Err())
 	}
+
+	// A move that began before the disk was full may still be running, and would rightly stop the node with ENOSPC.
+	require.NoError(t, backend.Move())
 
 	// Another file uses up the reserve too. The node must still be able to vote, but not to append.
 	release := fillDisk(t, dir)
