@@ -20,8 +20,17 @@ func newFailStop(cfg Config, m *metrics) *failStop {
 	return &failStop{dir: cfg.Dir, onFailure: cfg.OnFailure, metrics: m, reported: make(chan struct{})}
 }
 
-// failure returns the first failure, or nil if there was none.
+// failure returns the first failure once onFailure has returned, or nil if there was none.
 func (f *failStop) failure() error {
+	err := f.peek()
+	if err != nil {
+		<-f.reported
+	}
+	return err
+}
+
+// peek is failure without the wait, for callers that only report the state.
+func (f *failStop) peek() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.err == nil {
@@ -45,6 +54,5 @@ func (f *failStop) trip(op string, cause error) error {
 		f.onFailure(err)
 		close(f.reported)
 	}
-	<-f.reported
-	return err
+	return f.failure()
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
@@ -344,7 +345,7 @@ func TestFailStopCallsOnFailureFirst(t *testing.T) {
 		require.NoError(t, s.Logs.StoreLogs(entries(1, 9, 1)))
 		// One write hangs in the backend, while two reads fail and OnFailure blocks.
 		inner.hang.Store(&hang)
-		returned := make(chan error, 3)
+		returned := make(chan error, 4)
 		go func() { returned <- setTerm(s, 7) }()
 		synctest.Wait()
 		for range 2 {
@@ -353,12 +354,16 @@ func TestFailStopCallsOnFailureFirst(t *testing.T) {
 			go func() { returned <- s.Logs.GetLog(3, &raft.Log{}) }()
 			synctest.Wait()
 		}
-		if len(returned) > 0 {
-			t.Errorf("call returned %v before OnFailure returned", <-returned)
-		}
-		close(unblock)
-		synctest.Wait()
+		// These two do not fail themselves: the write completes, and the snapshot begins after the failure.
 		close(hang)
+		go func() {
+			_, err := takeSnapshot(s, 9, 1, 8)
+			returned <- err
+		}()
+		synctest.Wait()
+		assert.Zero(t, len(returned), "calls that returned before OnFailure did")
+		assert.Error(t, s.Err(), "Err() must not wait for OnFailure")
+		close(unblock)
 		for range cap(returned) {
 			if err := <-returned; err == nil || err != s.Err() {
 				t.Errorf("call returned %v, want %v", err, s.Err())

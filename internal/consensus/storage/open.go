@@ -261,7 +261,7 @@ func (s *Stores) SnapshotBytes() uint64 {
 }
 
 // Err returns the first failure, an [*Error]; nil if there was none.
-func (s *Stores) Err() error { return s.failStop.failure() }
+func (s *Stores) Err() error { return s.failStop.peek() }
 
 // Close waits for the calls in progress, closes the files, and returns when all goroutines have
 // ended. If it returns nil, and so does [Stores.Err], the whole log is in raft.db, and the journal is not needed.
