@@ -12,8 +12,8 @@ import (
 // so that "lock job pg_dump -h db" would print the help and exit with 0. And it would report "1s\r" as a bad duration,
 // without the cause.
 
-// checkCommandLine returns the command that a.args name. It rejects a damaged value, and a user's command that has no
-// "--" before it.
+// checkCommandLine returns the command that a.args name. It rejects a missing or damaged value, and a user's command
+// that has no "--" before it.
 func (a *app) checkCommandLine(root *cobra.Command) (*cobra.Command, error) {
 	cmd, args, _ := root.Find(a.args) // cobra reports the error later
 	if len(args) > 0 && strings.HasPrefix(args[0], cobra.ShellCompRequestCmd) {
@@ -24,12 +24,31 @@ func (a *app) checkCommandLine(root *cobra.Command) (*cobra.Command, error) {
 		words = slices.DeleteFunc(words, func(w word) bool { return w.afterDash })
 		if program, found := findProgram(words, len(operands)); found {
 			a.args = args[:program.index] // the rest does not select the format of the error
+			if err := checkMissingValues(scanWords(cmd, a.args)); err != nil {
+				return cmd, err
+			}
 			name := strings.TrimPrefix(cmd.CommandPath(), "leasenode ")
 			usage := strings.Join(append([]string{name}, operands...), " ")
 			return cmd, usagef(`%s requires "--" before the command: %s -- COMMAND [ARG...]`, name, usage)
 		}
 	}
+	if err := checkMissingValues(words); err != nil {
+		return cmd, err
+	}
 	return cmd, a.checkWords(words)
+}
+
+// checkMissingValues rejects a flag that would take the next flag for its value. With $ME unset,
+// "--owner $ME --quiet" would give every caller the owner "--quiet".
+func checkMissingValues(words []word) error {
+	for _, w := range words {
+		if w.isSeparate && strings.HasPrefix(w.value, "--") {
+			next, _, _ := strings.Cut(w.value, "=") // its value may be a secret
+			return usagef("--%s needs a value, but %q follows it (unset variable?): provide one, or join the two with =",
+				w.flag.Name, next)
+		}
+	}
+	return nil
 }
 
 // operandsBeforeProgram reports whether cmd runs a command of the user's, and names the arguments that precede it.
@@ -68,11 +87,12 @@ func findProgram(words []word, operands int) (_ word, found bool) {
 
 // word is an argument, or a flag with its value.
 type word struct {
-	index     int
-	value     string // the whole word, if it is an unknown flag
-	isFlag    bool
-	flag      *pflag.Flag // nil if it is unknown, as those for help are before cobra runs
-	afterDash bool
+	index      int
+	value      string // the whole word, if it is an unknown flag
+	isFlag     bool
+	flag       *pflag.Flag // nil if it is unknown, as those for help are before cobra runs
+	afterDash  bool
+	isSeparate bool // the value is the word after the flag
 }
 
 // scanWords splits the command line of cmd as cobra will.
@@ -96,7 +116,7 @@ func scanWords(cmd *cobra.Command, args []string) (words []word) {
 				w.value = flag.NoOptDefVal
 			case i+1 < len(args):
 				i++
-				w.value = args[i]
+				w.value, w.isSeparate = args[i], true
 			}
 		}
 		words = append(words, w)

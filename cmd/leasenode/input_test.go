@@ -16,10 +16,10 @@ import (
 
 func TestOptionsOfTheUsersCommandAreNotOurs(t *testing.T) {
 	for _, ours := range []string{
-		"lock k", "lock --quiet k --ttl 1s", "-o table lock --ttl=1s k -otable", "lock k --owner --",
+		"lock k", "lock --quiet k --ttl 1s", "-o table lock --ttl=1s k -otable", "lock k --owner=--",
 		"database exec s/k --sqlite dir", "proxy", "proxy --no-balance --key main",
 	} {
-		for _, theirs := range []string{"", "-h db", "--help", "-v", "-o json", "--timeout soon", "-h -- x"} {
+		for _, theirs := range []string{"", "-h db", "--help", "-v", "-o json", "--timeout soon", "--ttl --x", "-h -- x"} {
 			got := invocation{}.run(strings.Fields(ours + " ./dump " + theirs)...)
 			assert.Equal(t, exitUsage, got.code, "%s ./dump %s", ours, theirs)
 			assert.Contains(t, got.stderr, `requires "--" before the command`, "%s ./dump %s", ours, theirs)
@@ -31,6 +31,27 @@ func TestOptionsOfTheUsersCommandAreNotOurs(t *testing.T) {
 		assert.Equal(t, exitOK, got.code, args)
 		assert.Contains(t, got.stdout, "Usage:", args)
 	}
+}
+
+func TestFlagDoesNotTakeTheNextForItsValue(t *testing.T) {
+	store, _ := pausedStore()
+	i := invocation{cluster: fakeCluster{Store: store}}
+	for args, want := range map[string]string{
+		"acquire k --owner --literal":                  `--owner needs a value, but "--literal" follows`,
+		"acquire k --owner --ttl=5s":                   `--owner needs a value, but "--ttl" follows`,
+		"acquire k --owner --ttl 5s":                   `--owner needs a value, but "--ttl" follows`,
+		"list -o --held":                               `--output needs a value, but "--held" follows`,
+		"lock k --owner --quiet -- ./dump":             `--owner needs a value, but "--quiet" follows`,
+		"lock k --owner -- ./dump":                     `--owner needs a value, but "--" follows`,
+		"proxy --access-log --service notes -- ./dump": `--access-log needs a value, but "--service" follows`,
+	} {
+		got := i.run(strings.Fields(args)...)
+		assert.Equal(t, exitUsage, got.code, args)
+		assert.Contains(t, got.stderr, want, args)
+	}
+	assert.Equal(t, "no keys found\n", i.run("list").stdout)
+	assert.Equal(t, exitOK, i.run("acquire", "k", "--owner=--literal").code)
+	assert.Equal(t, exitOK, i.run("acquire", "l", "--owner", "-1").code)
 }
 
 func TestEndpointsAreReadAsAList(t *testing.T) {
