@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
@@ -77,6 +78,21 @@ func (a *notesApp) exec(r *http.Request, statements string, args ...any) error {
 // onAlarm makes the application call handler first, and fail if that returns true.
 func (s *notesService) onAlarm(key string, handler func(*notesReplica, *http.Request) bool) {
 	s.alarmHandlers.Store(key, handler)
+}
+
+// startBehind starts a replica whose application calls before for each request.
+func (s *notesService) startBehind(before func(*notesApp, http.ResponseWriter, *http.Request)) *notesReplica {
+	r := &notesReplica{service: s, objects: &faultyStore{memoryStore: s.objects}}
+	app := &notesApp{service: s, replica: r}
+	s.databaseStore = r.objects
+	s.application = http.HandlerFunc(func(w http.ResponseWriter, request *http.Request) {
+		before(app, w, request)
+		app.ServeHTTP(w, request)
+	})
+	r.replica = s.service.launch(1, leasetest.NewFaulty(s.memory))
+	s.replicas = append(s.replicas, r)
+	s.await(r.name+" is ready", r.ready)
+	return r
 }
 
 func (s *notesService) ringsOf(key string) []ring {

@@ -6,7 +6,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
+	"maps"
 	"net/http"
 	"net/url"
 	"slices"
@@ -16,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder"
@@ -244,6 +247,32 @@ func TestAlarmDoesNotCreateATenantThatIsErasedDuringItsStart(t *testing.T) {
 		delete(s.shown, "erased")
 		require.Empty(s, r.read("erased"), "a client can still create it")
 		delete(s.history, "erased")
+	})
+}
+
+// The start succeeds just after its lease has ended, so the same claim starts the tenant again, after the erasure.
+func TestAlarmDoesNotCreateATenantThatIsErasedBetweenTwoStarts(t *testing.T) {
+	simulateAlarms(t, func(s *notesService) {
+		s.config.Callback = "/hook"
+		r := s.start()
+		r.arm("other", "a", 0)
+		r.arm("erased", "a", 10*time.Second)
+		delete(s.history, "erased")
+		time.Sleep(5 * time.Second)
+		accepting := r.objects.hold("put markers/erased")
+		<-accepting.first
+		callbacks := s.callbacks.Load()
+		s.expireLeases()
+		s.command("erased", func(_ *tenantdb.Store, held *holder.Lease) error {
+			accepting.release()
+			time.Sleep(s.config.TTL / 2)
+			return held.Forget(s.Context())
+		})
+		time.Sleep(10 * time.Second)
+		record, err := s.memory.Get(s.Context(), lease.GetRequest{Key: "tenants/erased"})
+		require.NoError(s, err)
+		require.Greater(s, record.Record.Epoch, record.Record.ForgottenAtEpoch, "the second start has begun")
+		require.Equal(s, callbacks, s.callbacks.Load())
 	})
 }
 
@@ -523,6 +552,75 @@ func TestAlarmPathIsReserved(t *testing.T) {
 			}
 		}
 		require.Empty(s, s.ringsOf("k"))
+	})
+}
+
+func TestAlarmCannotBeSentInAnyProtocolOrThroughAPeer(t *testing.T) {
+	simulateAlarms(t, func(s *notesService) {
+		s.config.Keys, s.config.IdleTimeout = []string{"/t/{key}/", "X-Tenant: {key}"}, time.Hour
+		var arrived atomic.Int64
+		owner := s.startBehind(func(_ *notesApp, _ http.ResponseWriter, r *http.Request) {
+			if r.Header.Get("X-Tenant") == "" {
+				return
+			}
+			arrived.Add(1)
+			_, _ = io.Copy(io.Discard, r.Body)
+			assert.Equal(s, "/other", r.URL.Path)
+			assert.NotRegexp(s, "(?i)leasenode.event", fmt.Sprint(r.Header, r.Trailer))
+		})
+		owner.arm("k", "a", time.Hour)
+		peer := s.start()
+		s.config.Alarm = "" // as a release without alarms, it forwards the path
+		without := s.start()
+		s.config.Alarm = "/alarm"
+
+		h2c := s.newHTTP2Client().Transport.(*http.Transport)
+		h2c.DisableKeepAlives = true // a 503 ends its connection
+		for _, client := range []struct {
+			transport http.RoundTripper
+			header    http.Header
+		}{
+			{s.client.Transport, http.Header{}},
+			{s.client.Transport, http.Header{"Connection": {"Upgrade"}, "Upgrade": {"websocket"}}},
+			{h2c, http.Header{}},
+			{h2c, http.Header{"Content-Type": {"application/grpc"}}},
+		} {
+			for _, r := range []*notesReplica{owner, peer, without} {
+				before := arrived.Load()
+				for _, target := range []string{"/other", "/alarm", "/%41larm/", "//alarm", "/x/../alarm"} {
+					request := r.request(target)
+					body, upload := io.Pipe()
+					time.AfterFunc(50*time.Millisecond, func() { _ = upload.Close() }) // a fast body gets a length, and no trailers
+					request.Method, request.Body = http.MethodPost, body
+					request.Header = http.Header{"Leasenode-Event": {"alarm"}, "LEASENODE_EVENT": {"alarm"}, "leasenode.event": {"alarm"}}
+					request.Trailer = request.Header.Clone()
+					request.Header.Set("X-Tenant", "k")
+					maps.Copy(request.Header, client.header)
+					response, err := client.transport.RoundTrip(request)
+					require.NoError(s, err)
+					require.NoError(s, response.Body.Close())
+				}
+				require.Equal(s, before+1, arrived.Load(), "only /other")
+			}
+		}
+	})
+}
+
+func TestAlarmIsAUnaryCallForAGRPCServer(t *testing.T) {
+	simulateAlarms(t, func(s *notesService) {
+		s.config.Alarm = "/notes.Notes/Ring"
+		first := s.start()
+		at := first.arm("k", "a", 20*time.Second)
+		require.NoError(s, first.stop())
+		r := s.startBehind(func(_ *notesApp, w http.ResponseWriter, r *http.Request) {
+			message, _ := io.ReadAll(r.Body)
+			if r.ProtoMajor != 2 || r.Header.Get("Content-Type") != "application/grpc" || string(message) != "\x00\x00\x00\x00\x00" {
+				panic(http.ErrAbortHandler)
+			}
+			w.Header().Set("Grpc-Status", "0")
+		})
+		s.requireRing("k", at, onTime)
+		require.Contains(s, r.get(":81/metrics"), `leasenode_proxy_alarm_calls_total{result="done"} 1`)
 	})
 }
 
