@@ -31,11 +31,12 @@ var errAlarmTimeout = errors.New("the call has timed out")
 // tenantAlarms is a tenant's part in --alarm.
 type tenantAlarms struct {
 	calls atomic.Pointer[alarm.Calls]
-	// first is that of its alarms at the close, in milliseconds since 1970.
-	first atomic.Int64
+	// last has its alarms as they were last read, or is nil.
+	last atomic.Pointer[alarm.Times]
 	// isPaid means that the budget for its start covers its next call.
 	isPaid  atomic.Bool
-	problem string // the last that was logged
+	problem string    // the last that was logged
+	wokenAt time.Time // zero unless a note has started it
 }
 
 // beginTenant follows the opening of a tenant's database.
@@ -44,9 +45,7 @@ func (a *alarms) beginTenant(key string, t *tenant) {
 	t.alarms.calls.Store(new(a.queue.Calls(key)))
 	a.mu.Unlock()
 	t.database.PlanStart(func(final tenantdb.Alarms) time.Time {
-		if len(final.Times) > 0 {
-			t.alarms.first.Store(final.Times[0])
-		}
+		t.alarms.last.Store(new(alarm.Times(final.Times)))
 		return t.alarms.calls.Load().Next(final.Times, a.wall())
 	})
 }
@@ -60,11 +59,12 @@ func (a *alarms) endTenant(t *tenant) {
 	if !isNeeded {
 		return
 	}
-	r := alarm.Reminder{Key: a.leaseKey(t.key), At: at, Due: time.UnixMilli(t.alarms.first.Load()), Calls: t.alarms.calls.Load()}
-	if at.IsZero() { // the pause is for a database that fails whenever it has started
-		r.At, r.Due = a.wall().Add(time.Second), time.Time{}
+	end := alarm.Close{At: a.wall(), WokenAt: t.alarms.wokenAt, Planned: at}
+	if last := t.alarms.last.Load(); last != nil {
+		end.Last = *last
 	}
-	a.remind(r)
+	calls, at := t.alarms.calls.Load().AfterClose(end)
+	a.remind(alarm.Reminder{Key: a.leaseKey(t.key), At: at, Due: end.Last.First(), Calls: &calls})
 }
 
 // runAlarms calls the application for a tenant's alarms until ctx ends. A call in progress continues until the key is
@@ -126,6 +126,7 @@ func (c *caller) read(ctx context.Context) (alarm.Times, error) {
 		c.Log.Error("ignoring alarms that cannot be read", "key", c.leaseKey(c.tenant.key), "error", problem)
 	}
 	if err == nil {
+		c.tenant.alarms.last.Store(new(alarm.Times(found.Times)))
 		c.showDue(found.Times)
 	}
 	return found.Times, err

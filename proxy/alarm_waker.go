@@ -170,6 +170,7 @@ func (a *alarms) admitWoken(ctx context.Context, key string, t *tenant) error {
 	if claim.(context.Context).Err() != nil { // until then, it can cause another start
 		a.waking.CompareAndDelete(key, claim)
 	}
+	t.alarms.wokenAt = a.wall()
 	t.alarms.isPaid.Store(true)
 	t.database.NoteWoken()
 	if !t.database.IsNew() {

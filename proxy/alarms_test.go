@@ -11,6 +11,7 @@ import (
 	"maps"
 	"net/http"
 	"net/url"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -335,6 +336,22 @@ func TestAlarmAfterFailedStartsIsOnTimeOnceItsTenantHasRun(t *testing.T) {
 		time.Sleep(time.Until(at) + onTime)
 		rings := s.ringsOf("k")
 		require.WithinRange(s, rings[len(rings)-1].at, at, time.Now())
+	})
+}
+
+// Its note stays due, because only a clean close replaces that.
+func TestAlarmOfATenantThatNeverClosesCleanlyBacksOff(t *testing.T) {
+	simulateAlarms(t, func(s *notesService) {
+		s.config.Callback = "/hook"
+		r := s.startBehind(func(_ *notesApp, _ http.ResponseWriter, request *http.Request) {
+			if request.Header.Get("Leasenode-Event") == "stop" {
+				assert.NoError(s, os.Remove(request.Header.Get("Leasenode-Database")))
+			}
+		})
+		at := r.arm("k", "a", time.Minute)
+		time.Sleep(time.Until(at) - time.Second)
+		require.EqualValues(s, 6, s.callbacks.Load(), "each stays for 3 s, and the pauses are 1, 2, 4, 8 and 16 s")
+		s.requireRing("k", at, onTime)
 	})
 }
 

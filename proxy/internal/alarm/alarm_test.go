@@ -62,6 +62,37 @@ func TestBackoffAndTimeoutGrowButStayFinite(t *testing.T) {
 	}
 }
 
+func TestStartsBackOffAfterClosesThatAreNotClean(t *testing.T) {
+	var repeated alarm.Calls
+	for i := range 12 {
+		var start time.Time
+		repeated, start = repeated.AfterClose(alarm.Close{At: at(10), WokenAt: at(5)})
+		require.Equal(t, min(time.Second<<i, 5*time.Minute), start.Sub(at(10)))
+	}
+	clean, start := repeated.AfterClose(alarm.Close{At: at(10), WokenAt: at(5), Planned: at(900)})
+	require.Equal(t, at(900), start)
+	done := repeated.After(alarm.Call{Began: at(6), Ended: at(6), Before: times(1)})
+	failed := repeated.After(alarm.Call{Began: at(3), Ended: at(3), Before: times(1), After: times(1)})
+	for name, test := range map[string]struct {
+		calls   alarm.Calls
+		wokenAt time.Time
+		last    alarm.Times
+		want    float64
+	}{
+		"due since before the start": {repeated, at(5), times(1), 310},
+		"due since after the start":  {repeated, at(5), times(9), 11},
+		"due during the backoff":     {repeated, at(5), times(40), 40},
+		"due after the backoff":      {repeated, at(5), times(900), 310},
+		"started by a request":       {repeated, time.Time{}, nil, 11},
+		"after a clean close":        {clean, at(5), nil, 11},
+		"after a success":            {done, at(5), nil, 11},
+		"after a failure":            {failed, at(5), times(1), 310},
+	} {
+		_, start := test.calls.AfterClose(alarm.Close{At: at(10), WokenAt: test.wokenAt, Last: test.last})
+		require.Equal(t, at(test.want), start, name)
+	}
+}
+
 // However reminders, checks and releases interleave, a tenant is checked by the time that was asked for, and only once
 // at a time.
 func TestQueueLosesNoReminder(t *testing.T) {

@@ -60,6 +60,7 @@ type Calls struct {
 	retryAt  time.Time // for those
 	failures int       // calls in a row that have changed no due alarm
 	timeouts int       // those of them that were cut
+	unclean  int       // closes in a row that were not clean, since the last success
 }
 
 // Failures returns how many calls in a row have changed no alarm that was due.
@@ -114,11 +115,40 @@ func (c Calls) After(call Call) Calls {
 	after, _ := call.After.split(call.Began)
 	next := Calls{began: call.Began, left: after.digest(), retryAt: call.Ended}
 	if len(after) > 0 && after.digest() == before.digest() {
-		next.failures, next.timeouts = c.failures+1, c.timeouts
+		next.failures, next.timeouts, next.unclean = c.failures+1, c.timeouts, c.unclean
 		next.retryAt = call.Ended.Add(backoff(next.failures))
 		if call.TimedOut {
 			next.timeouts++
 		}
 	}
 	return next
+}
+
+// Close is the end of a tenant's epoch.
+type Close struct {
+	At time.Time
+	// WokenAt is when an alarm has started the epoch, or zero if something else has.
+	WokenAt time.Time
+	// Planned is the next start that a clean close has stored. It is zero after any other.
+	Planned time.Time
+	// Last are the alarms as they were last read. After a close that was not clean, the store may have others.
+	Last Times
+}
+
+// AfterClose returns c for the tenant's next epoch, and when to start that. A close that is not clean leaves the tenant
+// due in the store, whatever its alarms. If that repeats, the starts back off, but not past a call that is known.
+func (c Calls) AfterClose(end Close) (Calls, time.Time) {
+	if !end.Planned.IsZero() {
+		c.unclean = 0
+		return c, end.Planned
+	}
+	if end.WokenAt.IsZero() {
+		c.unclean = 0
+	}
+	c.unclean++
+	wait := backoff(c.unclean)
+	if next := c.Next(end.Last, end.At); next.After(end.WokenAt) { // an earlier one has had its chance in this epoch
+		wait = min(wait, max(minBackoff, next.Sub(end.At)))
+	}
+	return c, end.At.Add(wait)
 }
