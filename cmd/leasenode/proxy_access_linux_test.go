@@ -3,6 +3,7 @@ package main
 import (
 	"encoding/json"
 	"log/slog"
+	"net/http"
 	"net/url"
 	"os"
 	"os/exec"
@@ -71,6 +72,9 @@ func TestAccessLogDelaysNoRequest(t *testing.T) {
 		"--service", "tenants", "--key", "/t/{key}/", "--keyless", "/", "--listen", address, "--upstream", owner.upstream,
 		"--access-log", "all")
 	owner.await("the proxy serves", func() bool { return owner.get("http://"+address+"/t/k/get") == "200 k1" })
+	// A line is written after its response, so it could only delay the next request of the same connection.
+	owner.http.Transport = &http.Transport{MaxConnsPerHost: 1}
+	defer owner.http.CloseIdleConnections()
 	for range 200 { // enough lines to fill several batches
 		require.Equal(t, "200 k1", owner.get("http://"+address+"/t/k/get"))
 	}
