@@ -56,21 +56,31 @@ func writeLog(ctx context.Context, output io.Writer, dir local.Dir, files []cata
 var errCorruptLog = errors.New("the log is corrupt")
 
 // unpackLog writes the uploads of a stored log to dir, and verifies them. The error is errCorruptLog, or comes from the
-// store or the local disk.
+// store or the local disk. A corrupt log leaves dir unchanged, because that may have the same uploads from another log.
 func (t tenant) unpackLog(ctx context.Context, e catalog.Entry, dir local.Dir) ([]catalog.Upload, error) {
+	temp, err := os.MkdirTemp(string(dir), "log-")
+	if err != nil {
+		return nil, err
+	}
+	defer os.RemoveAll(temp)
+	unverified := local.Dir(temp)
+
 	stored := &objectReader{ctx: ctx, tenant: t, name: t.entryName(e), size: e.Size}
-	uploads, err := readLog(ctx, bufio.NewReaderSize(stored, int(min(e.Size, logPartBytes))), e, dir)
-	if err == nil {
-		return uploads, nil
+	uploads, err := readLog(ctx, bufio.NewReaderSize(stored, int(min(e.Size, logPartBytes))), e, unverified)
+	if err != nil {
+		if _, isLocal := errors.AsType[*fs.PathError](err); !isLocal {
+			err = fmt.Errorf("%w: %v", errCorruptLog, err)
+		}
+		return nil, cmp.Or(stored.err, context.Cause(ctx), err)
 	}
-	dir.RemoveFiles(filesOf(uploads))
-	if _, isLocal := errors.AsType[*fs.PathError](err); !isLocal {
-		err = fmt.Errorf("%w: %v", errCorruptLog, err)
+	for _, u := range uploads {
+		if err := os.Rename(unverified.FilePath(u.File), dir.FilePath(u.File)); err != nil {
+			return nil, err
+		}
 	}
-	return nil, cmp.Or(stored.err, context.Cause(ctx), err)
+	return uploads, nil
 }
 
-// readLog also returns the uploads that it has written before an error.
 func readLog(ctx context.Context, input io.Reader, e catalog.Entry, dir local.Dir) (uploads []catalog.Upload, err error) {
 	compressed, err := gzip.NewReader(input)
 	if err != nil {
@@ -81,21 +91,21 @@ func readLog(ctx context.Context, input io.Reader, e catalog.Entry, dir local.Di
 	for previous := e.From; previous != e.Version; previous = uploads[len(uploads)-1].Version {
 		header, err := log.Next()
 		if err != nil {
-			return uploads, err
+			return nil, err
 		}
 		f, isFile := local.ParseFileName(header.Name)
 		follows := (f.IsSnapshot() || f.Base == previous) && f.Version.Compare(previous) > 0
 		if !isFile || !follows {
-			return uploads, fmt.Errorf("%.100q does not follow version %v", header.Name, previous)
+			return nil, fmt.Errorf("%.100q does not follow version %v", header.Name, previous)
 		}
 		f.Size = header.Size
 		uploads = append(uploads, catalog.Upload{File: f, Previous: previous})
 		if err := saveFile(ctx, dir, f, log); err != nil {
-			return uploads, err
+			return nil, err
 		}
 		uploads[len(uploads)-1].Time, err = local.CaptureTime(ctx, f, dir.Read)
 		if err != nil {
-			return uploads, err
+			return nil, err
 		}
 	}
 	_, err = io.Copy(io.Discard, content) // the checksum is at the end, and covers the names too

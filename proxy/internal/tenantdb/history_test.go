@@ -225,6 +225,25 @@ func TestDamagedHistoryCostsOnlyItsPeriod(t *testing.T) {
 	})
 }
 
+// A log that has arrived late has some of the uploads of the next owner's log.
+func TestCorruptLogCostsNothingThatAnotherLogHas(t *testing.T) {
+	s := newService(t)
+	require.NoError(t, os.CopyFS(s.dir, os.DirFS("testdata/format2-history")))
+	logged, _ := s.files(pages + "1.1.2-")
+	require.NoError(t, os.Remove(logged[0]))
+	intact := s.archived("log-")[0]
+	content, err := os.ReadFile(intact)
+	require.NoError(t, err)
+	late := filepath.Join(filepath.Dir(intact), "log-1.2.5-946684800000-946684800160-from-1.1.1.tar.gz")
+	require.NoError(t, os.WriteFile(late, content[:len(content)-1], 0o600))
+
+	notes, result, err := s.exportAs(ExportRequest{At: time.UnixMilli(946684800050)})
+	require.NoError(t, err)
+	require.Equal(t, "0,1,", notes)
+	require.True(t, result.Exact)
+	require.Equal(t, []string{strings.TrimPrefix(late, s.dir+"/")}, result.Corrupt)
+}
+
 // The next owner has to download the uploads of a killed one.
 func TestDamagedUploadLeavesAGapInTheHistory(t *testing.T) {
 	for name, damage := range map[string]func(string) error{
