@@ -299,6 +299,28 @@ func TestLateBaseDoesNotSplitASegment(t *testing.T) {
 	require.False(t, w.dropped)
 }
 
+// An earlier owner has given up the logs that this one continues.
+func TestLateDeletionOfLogsCostsOnlyTheirSegment(t *testing.T) {
+	w := newWriter(8 * time.Hour)
+	w.run(t, 300, 3*time.Second)
+	deleted := w.archive[1:]
+	w.run(t, 1500, 3*time.Second)
+	w.collect()
+	w.archive = w.archive.Without(deleted)
+	orphan := w.archive[slices.IndexFunc(w.archive, func(e catalog.Entry) bool { return e.Kind == catalog.Log })]
+	periods := catalog.NewTimeline(w.Head(), w.withTimes(w.Uploads()), w.archive).Periods(w.Catalog)
+	isExact := func(at time.Time) bool {
+		return slices.ContainsFunc(periods, func(p catalog.Period) bool { return p.Includes(at) })
+	}
+	require.False(t, isExact(w.uploads[5].Time))
+	require.True(t, isExact(w.uploads[0].Time.Add(time.Hour)))
+
+	w.now = w.uploads[0].Time.Add(9*time.Hour + time.Minute)
+	w.collect()
+	require.NotContains(t, w.archive, orphan)
+	require.Greater(t, w.measure(t).exact, allExact)
+}
+
 func TestLogThatFollowsALostEntryBeginsASegment(t *testing.T) {
 	for _, lost := range [][]catalog.Kind{nil, {catalog.Base}, {catalog.Log}, {catalog.Summary}, {catalog.Log, catalog.Summary}} {
 		w := newWriter(twoDays)
