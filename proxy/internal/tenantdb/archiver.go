@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/sync/semaphore"
 
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
@@ -122,17 +123,34 @@ func (a *archiver) addBatch(ctx context.Context, uploads []catalog.Upload) error
 }
 
 // stage sets the times of uploads, and puts those that may be logged in dir.
+//
+// The times go into names, which decide what is exact and what expires. So each comes from a log or a verified file,
+// unless that is too large to download for its time alone.
 func (a *archiver) stage(ctx context.Context, dir local.Dir, uploads []catalog.Upload) error {
 	reads, ctx := errgroup.WithContext(ctx)
 	reads.SetLimit(maxArchiveRequests)
+	disk := semaphore.NewWeighted(catalog.MaxLogBytes) // for the files that are only verified
+	log := slices.IndexFunc(a.archive, func(e catalog.Entry) bool { return e.Kind == catalog.Log && e.Version == uploads[0].Version })
 	for i, u := range uploads {
+		if i == 0 && log >= 0 {
+			uploads[i].Time = a.archive[log].Ended
+			continue
+		}
 		isLocal := a.nearby != "" && os.Link(a.nearby.FilePath(u.File), dir.FilePath(u.File)) == nil
 		reads.Go(func() (err error) {
-			fetch := dir.Read
 			mayLog := i > 0 && a.limits.MayLog(u)
+			mustVerify := !a.isSketch && u.Size <= catalog.MaxLogBytes
+			if mustVerify && !mayLog {
+				if err := disk.Acquire(ctx, u.Size); err != nil {
+					return context.Cause(ctx)
+				}
+				defer disk.Release(u.Size)
+				defer dir.RemoveFiles([]catalog.File{u.File})
+			}
+			fetch := dir.Read
 			switch {
-			case isLocal && (!mayLog || dir.VerifyFile(ctx, u.File) == nil):
-			case mayLog:
+			case isLocal && (!mustVerify || dir.VerifyFile(ctx, u.File) == nil):
+			case mustVerify:
 				dir.RemoveFiles([]catalog.File{u.File}) // a corrupt link
 				err = dir.Download(ctx, u.File, a.fetch)
 			default:

@@ -278,6 +278,34 @@ func TestCorruptTimeOfTheNextUploadMakesAnExportInexact(t *testing.T) {
 	})
 }
 
+// The time of an epoch's first upload says until when its origin is exact, and when that expires.
+func TestCorruptTimeStaysOutOfTheArchive(t *testing.T) {
+	for name, bit := range map[string]byte{"later": 2, "earlier": 4} {
+		t.Run(name, func(t *testing.T) {
+			chronicleTest(t, func(c *chronicle) {
+				clock := &skewedClock{Clock: c.clock}
+				c.clock = clock
+				r := c.replica(func(c *Config) { c.Clock, c.HistoryBytes = clock, 0 })
+				c.write(r.start(acme), 2).stop()
+				clock.skew.Store(int64(2 * time.Hour))
+				c.write(r.start(acme), 3).stop()
+				c.write(r.start(acme), 1).stop()
+				paths, _ := c.files(pages + "1.2.3-")
+				require.Len(c.t, paths, 1)
+				content, err := os.ReadFile(paths[0])
+				require.NoError(c.t, err)
+				content[35] ^= bit
+				require.NoError(c.t, os.WriteFile(paths[0], content, 0o600))
+
+				require.NoError(c.t, r.cleanUp(c.t.Context()))
+				require.Equal(c.t, c.moments[1].version, c.check(1).Version)
+				require.False(c.t, c.check(3).Exact)
+				require.EqualValues(c.t, 1, r.dropped(droppedForDamage))
+			})
+		})
+	}
+}
+
 func TestCorruptLocalUploadIsLoggedFromTheStore(t *testing.T) {
 	skipIfShort(t)
 	chronicleTest(t, func(c *chronicle) {
