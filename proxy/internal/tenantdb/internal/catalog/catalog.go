@@ -31,7 +31,9 @@ func (e Epoch) Compare(f Epoch) int {
 // After reports whether e is newer than f.
 func (e Epoch) After(f Epoch) bool { return e.Compare(f) > 0 }
 
-func (e Epoch) String() string { return fmt.Sprintf("%d.%d", e.Generation, e.Lease) }
+func (e Epoch) String() string {
+	return strconv.FormatUint(e.Generation, 10) + "." + strconv.FormatUint(e.Lease, 10)
+}
 
 // ParseEpoch is the inverse of [Epoch.String].
 func ParseEpoch(text string) (e Epoch, ok bool) {
@@ -56,7 +58,7 @@ func (v Version) Compare(w Version) int {
 // IsZero reports whether v is the empty database.
 func (v Version) IsZero() bool { return v == Version{} }
 
-func (v Version) String() string { return fmt.Sprintf("%v.%d", v.Epoch, v.TXID) }
+func (v Version) String() string { return v.Epoch.String() + "." + strconv.FormatUint(v.TXID, 10) }
 
 // ParseVersion is the inverse of [Version.String].
 func ParseVersion(text string) (v Version, ok bool) {

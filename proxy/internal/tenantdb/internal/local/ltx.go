@@ -40,7 +40,7 @@ const filePrefix = "pages-"
 
 // FileName returns the name of a file, both in the store and in a [Dir].
 func FileName(f catalog.File) string {
-	return fmt.Sprintf("%s%v-from-%v.ltx", filePrefix, f.Version, f.Base)
+	return filePrefix + f.Version.String() + "-from-" + f.Base.String() + ".ltx"
 }
 
 // ParseFileName is the inverse of [FileName].
