@@ -73,7 +73,7 @@ func TestAlarmsAreLimitedToTheEarliest(t *testing.T) {
 
 // The table has interior and overflow pages, and moves within the file.
 func TestAlarmsAreReadAgainAfterAnyChangeToThem(t *testing.T) {
-	for seed := range testsize.Pick[uint64](12, 4) {
+	for seed := range testsize.Pick[uint64](12, 3) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			random := rand.New(rand.NewPCG(seed, 0))
 			r := newService(t).replica(withAlarms)

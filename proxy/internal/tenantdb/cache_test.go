@@ -19,7 +19,7 @@ import (
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
 
-const largeBytes = 5 << 20 // several parts
+const largeBytes = 2<<20 + 256<<10 // is downloaded in two parts, and no upload absorbs it
 
 // localFiles returns the paths of the replica's LTX files.
 func (r *replica) localFiles() (paths []string) {

@@ -21,6 +21,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/test/logtest"
+	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -58,7 +59,7 @@ func newService(t *testing.T) *service {
 
 func newSerialService(t *testing.T) *service {
 	clock := lease.NewSystemClock()
-	return &service{t: t, scratch: t.TempDir(), cluster: leasetest.NewMemory(clock), dir: filepath.Join(t.TempDir(), "store"), clock: clock}
+	return &service{t: t, scratch: memdir.New(t), cluster: leasetest.NewMemory(clock), dir: filepath.Join(memdir.New(t), "store"), clock: clock}
 }
 
 func (s *service) tempDir() string {

@@ -67,7 +67,11 @@ func (h *historyRun) run() {
 	steps := []func(){h.move, h.start, h.stray, h.edit, h.replace, h.sleep, h.cleanUp, h.batch, h.failArchive}
 	for round := range 3 {
 		h.random.Shuffle(len(steps), func(i, j int) { steps[i], steps[j] = steps[j], steps[i] })
-		for _, step := range steps {
+		chosen := steps
+		if round == 0 { // it only makes a history to erase
+			chosen = testsize.Pick(steps, []func(){h.failArchive})
+		}
+		for _, step := range chosen {
 			h.write(1 + h.random.IntN(1<<h.random.IntN(8)))
 			step()
 			h.checkAny()
@@ -79,7 +83,7 @@ func (h *historyRun) run() {
 			h.start()
 		}
 	}
-	for range 25 {
+	for range testsize.Pick(25, 10) {
 		h.checkAny()
 	}
 	require.Positive(h.t, h.exact)

@@ -20,7 +20,6 @@ import (
 
 	"github.com/leasenode/leasenode/internal/base/diskspace"
 	"github.com/leasenode/leasenode/internal/test/bubble"
-	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
@@ -52,13 +51,8 @@ type chronicle struct {
 }
 
 func chronicleTest(t *testing.T, test func(*chronicle)) {
-	dir := memdir.New(t)
 	t.Parallel()
-	bubble.Test(t, func(t *testing.T) {
-		c := &chronicle{service: newSerialService(t)}
-		c.dir, c.scratch = filepath.Join(dir, "store"), dir
-		test(c)
-	})
+	bubble.Test(t, func(t *testing.T) { test(&chronicle{service: newSerialService(t)}) })
 }
 
 func skipIfShort(t *testing.T) {
@@ -257,9 +251,11 @@ func TestDamagedUploadLeavesAGapInTheHistory(t *testing.T) {
 				o := r.start(acme)
 				paths, _ := c.files(pages + "1.1.10-")
 				require.NoError(c.t, damage(paths[0]))
-				c.write(o, 300)
+				c.write(o, minGarbageFiles)
 				require.EqualValues(c.t, 1, r.dropped(droppedForDamage))
-				require.Equal(c.t, []int{10, 20, 30}, c.inexact(10))
+				for i, isExact := range map[int]bool{0: true, 7: true, 10: false, 20: false, 30: false, 40: true, 80: true, 190: true} {
+					require.Equal(c.t, isExact, c.check(i).Exact, "moment %d", i)
+				}
 				require.Len(c.t, c.history().Periods, 2)
 			})
 		})

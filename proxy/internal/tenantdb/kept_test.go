@@ -16,7 +16,7 @@ func inDirectory(tempDir string) func(*Config) { return func(c *Config) { c.Temp
 // keep makes the replica keep a copy of a key with one note, and returns its directory. The store loses the tenant.
 func (r *replica) keep(key, note string) (dir string) {
 	r.expectsLoss = true
-	o := r.start(key).write(note).grow(largeBytes)
+	o := r.start(key).write(note).grow(2 * minCachedBytes)
 	o.stop()
 	require.NoError(r.t, os.RemoveAll(r.dir+"/"+o.tenant.dir))
 	require.ErrorIs(r.t, r.startError(key), ErrCorrupt)

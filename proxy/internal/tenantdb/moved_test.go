@@ -15,7 +15,7 @@ import (
 )
 
 func (s *service) copyStore() (dir string) {
-	dir = s.t.TempDir()
+	dir = s.tempDir()
 	require.NoError(s.t, os.CopyFS(dir, os.DirFS(s.dir)))
 	return dir
 }

@@ -168,21 +168,23 @@ func TestOpenSucceedsOncePerEpoch(t *testing.T) {
 func TestOpenReportsALeaseThatEndsDuringTheRestore(t *testing.T) {
 	for name, notes := range map[string][]string{"file kept": nil, "file deleted": {"b"}} {
 		t.Run(name, func(t *testing.T) {
-			s := newService(t)
-			next := s.replica(withoutHistory)
-			next.start(acme).write("a").stop()
-			held := s.acquire(acme)
-			store := &interruptedStore{beforeGet: sync.OnceFunc(func() {
-				require.NoError(t, held.Release(t.Context()))
-				next.start(acme).write(notes...)
-				s.await("the garbage is deleted", func() bool {
-					paths, _ := s.files(pages)
-					return len(paths) == 1
-				})
-			})}
-			_, err := s.replica(store.install).Open(t.Context(), held)
-			require.ErrorAs(t, err, new(*lease.FencedError))
-			require.NotErrorIs(t, err, ErrCorrupt)
+			bubble.Test(t, func(t *testing.T) { // the deletion can wait for deletionInterval
+				s := newSerialService(t)
+				next := s.replica(withoutHistory)
+				next.start(acme).write("a").stop()
+				held := s.acquire(acme)
+				store := &interruptedStore{beforeGet: sync.OnceFunc(func() {
+					require.NoError(t, held.Release(t.Context()))
+					next.start(acme).write(notes...)
+					s.await("the garbage is deleted", func() bool {
+						paths, _ := s.files(pages)
+						return len(paths) == 1
+					})
+				})}
+				_, err := s.replica(store.install).Open(t.Context(), held)
+				require.ErrorAs(t, err, new(*lease.FencedError))
+				require.NotErrorIs(t, err, ErrCorrupt)
+			})
 		})
 	}
 }
