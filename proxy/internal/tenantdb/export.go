@@ -176,6 +176,13 @@ func (r *restorer) restoreRequested(ctx context.Context, c catalog.Catalog, req 
 	} else {
 		chain, err = p.restoreNamed(ctx, req.Version)
 	}
+	if err == nil && req.Version.IsZero() {
+		if f, found := p.misdatedFile(ctx, chain, req.At); found {
+			chain, err = r.restoreRequested(ctx, c.WithoutFile(f), req, result)
+			result.Corrupt = append(result.Corrupt, r.fileName(f))
+			return chain, err
+		}
+	}
 	result.Corrupt = p.corruption
 	return chain, err
 }

@@ -24,6 +24,7 @@ import (
 	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/local"
 )
 
 // archived returns the paths of the archives' objects whose last element begins with prefix, oldest first.
@@ -272,6 +273,32 @@ func TestCorruptTimeOfTheNextUploadMakesAnExportInexact(t *testing.T) {
 		require.NoError(c.t, os.WriteFile(paths[0], content, 0o600))
 		require.Equal(c.t, []string{strings.TrimPrefix(paths[0], c.dir+"/")}, c.check(3).Corrupt)
 	})
+}
+
+// The export takes the time from the upload, but restores the version from a merged file, which is intact.
+func TestCorruptTimeSelectsNoLaterVersion(t *testing.T) {
+	s := newService(t)
+	require.NoError(t, os.CopyFS(s.dir, os.DirFS("testdata/format2-history")))
+	require.NoError(t, os.RemoveAll(filepath.Join(s.dir, historyDir)))
+	paths, _ := s.files(pages + "1.1.")
+	dir := local.Dir(filepath.Dir(paths[0]))
+	var files []catalog.File
+	for _, path := range paths {
+		f, _ := local.ParseFileName(filepath.Base(path))
+		files = append(files, f)
+	}
+	_, err := dir.Merge(t.Context(), files)
+	require.NoError(t, err)
+	content, err := os.ReadFile(paths[2])
+	require.NoError(t, err)
+	content[39] ^= 16 // from 80 ms to 64 ms
+	require.NoError(t, os.WriteFile(paths[2], content, 0o600))
+
+	notes, result, err := s.exportAs(ExportRequest{At: time.UnixMilli(946684800070)})
+	require.NoError(t, err)
+	require.Equal(t, "0,1,", notes)
+	require.True(t, result.Exact)
+	require.Equal(t, []string{strings.TrimPrefix(paths[2], s.dir+"/")}, result.Corrupt)
 }
 
 // The time of an epoch's first upload says until when its origin is exact, and when that expires.

@@ -201,6 +201,18 @@ func (p *past) restoreAt(ctx context.Context, at time.Time) (chain []catalog.Fil
 	return nil, precision, err
 }
 
+// misdatedFile returns the corrupt file whose header has made a restored chain seem not to be later than a time. The
+// restore has not verified that file if it has used a merged one.
+func (p *past) misdatedFile(ctx context.Context, chain []catalog.File, at time.Time) (f catalog.File, found bool) {
+	last := chain[len(chain)-1]
+	captured, err := local.CaptureTime(ctx, last, p.dir.Read)
+	i := slices.IndexFunc(p.unlogged, func(u catalog.Upload) bool { return u.Version == last.Version })
+	if err != nil || !captured.After(at) || i < 0 {
+		return f, false
+	}
+	return p.unlogged[i].File, p.excludeIfCorrupt(ctx, p.unlogged[i].File)
+}
+
 // endsWithCorruptFile reports whether the period of v has its end from a corrupt file, so that it may have ended sooner.
 // It trusts a file that is too large to download for that alone.
 func (p *past) endsWithCorruptFile(ctx context.Context, v catalog.Version, period Period) bool {
@@ -208,7 +220,11 @@ func (p *past) endsWithCorruptFile(ctx context.Context, v catalog.Version, perio
 	if i < 0 || p.unlogged[i].Size > catalog.MaxLogBytes {
 		return false
 	}
-	corrupt, isCorrupt := errors.AsType[*local.CorruptError](p.dir.Download(ctx, p.unlogged[i].File, p.fetch))
+	return p.excludeIfCorrupt(ctx, p.unlogged[i].File)
+}
+
+func (p *past) excludeIfCorrupt(ctx context.Context, f catalog.File) bool {
+	corrupt, isCorrupt := errors.AsType[*local.CorruptError](p.dir.Download(ctx, f, p.fetch))
 	if isCorrupt {
 		p.exclude(corrupt)
 	}
