@@ -24,8 +24,26 @@ import (
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
 
-// network has the directory of each address that a host can reach. The other addresses are down.
-type network map[string]string
+// network has the directory of each address that a host can reach. The other addresses are down. It is safe for
+// concurrent use, because replicas check their store in the background.
+type network struct{ dirs *sync.Map }
+
+// reaching returns a network on which the addresses lead to dir.
+func reaching(dir string, addresses ...string) network {
+	n := network{new(sync.Map)}
+	for _, address := range addresses {
+		n.set(address, dir)
+	}
+	return n
+}
+
+func (n network) set(address, dir string) { n.dirs.Store(address, dir) }
+
+func (n network) dir(address string) string {
+	value, _ := n.dirs.Load(address)
+	dir, _ := value.(string)
+	return dir
+}
 
 // denying is the directory of a server that rejects the credentials.
 const denying = "denying"
@@ -52,14 +70,14 @@ func (a addressedStore) Close()                 {}
 
 func (a addressedStore) Through(server objects.Server) objects.Store {
 	other := &addressedStore{service: a.service, network: a.network, address: strings.TrimPrefix(server.URL, "http://")}
-	if dir := a.network[other.address]; dir != "" && dir != denying {
+	if dir := a.network.dir(other.address); dir != "" && dir != denying {
 		other.Store = a.service.store(Location{dir, "notes"}).objects.Store
 	}
 	return other
 }
 
 func (a addressedStore) Get(ctx context.Context, name string, part objects.Range) ([]byte, error) {
-	switch a.network[a.address] {
+	switch a.network.dir(a.address) {
 	case "":
 		return nil, objects.ErrUnavailable
 	case denying:
@@ -108,7 +126,7 @@ func (s *service) replicaAt(n network, address string) *replica {
 func (s *service) listed() string {
 	p, err := readClusterSide(s.t.Context(), s.cluster, "notes")
 	require.NoError(s.t, err)
-	l, err := s.at(nil, "any").readServers(s.t.Context(), s.cluster, p.record)
+	l, err := s.at(reaching(""), "any").readServers(s.t.Context(), s.cluster, p.record)
 	require.NoError(s.t, err)
 	return strings.ReplaceAll(l.String(), "http://", "")
 }
@@ -131,7 +149,7 @@ func requireNoProbes(t *testing.T, dirs ...string) {
 func inBubble(t *testing.T, test func(t *testing.T, s *service, n network)) {
 	bubble.Test(t, func(t *testing.T) {
 		s := newSerialService(t)
-		n := network{"old": s.dir, "alias": s.dir}
+		n := reaching(s.dir, "old", "alias")
 		require.NoError(t, s.bind(s.at(n, "old")))
 		test(t, s, n)
 	})
@@ -141,10 +159,10 @@ func TestCopyOnAnotherServerIsRejectedAndAnAliasIsNot(t *testing.T) {
 	for _, hasProxy := range []bool{false, true} {
 		inBubble(t, func(t *testing.T, s *service, n network) {
 			require.NoError(t, s.join(s.at(n, "old")))
-			n["new"] = s.copyStore()
+			n.set("new", s.copyStore())
 			if hasProxy { // on another network
-				s.answerAt(network{"old": s.dir}, "old")
-				delete(n, "old")
+				s.answerAt(reaching(s.dir, "old"), "old")
+				n.set("old", "")
 			}
 
 			for _, start := range []func(*Store) error{s.bind, s.join} {
@@ -158,7 +176,7 @@ func TestCopyOnAnotherServerIsRejectedAndAnAliasIsNot(t *testing.T) {
 			require.NoError(t, s.join(s.at(n, "alias")))
 			require.Equal(t, "old or alias", s.listed())
 			require.ErrorIs(t, s.join(s.at(n, "new")), ErrWrongStore, "an earlier answer does not count")
-			requireNoProbes(t, s.dir, n["new"])
+			requireNoProbes(t, s.dir, n.dir("new"))
 
 			tenants, err := s.at(n, "alias").survey(t.Context())
 			require.NoError(t, err)
@@ -189,7 +207,7 @@ func TestAddressThatNobodyCanCheckIsNotAccepted(t *testing.T) {
 		require.NoError(t, unrelated.bind(unrelated.store(Location{unrelated.dir, "notes"})))
 
 		for dir, want := range map[string]error{"": ErrUnprovenServer, denying: ErrWrongStore, unrelated.dir: ErrWrongStore} {
-			n["old"] = dir
+			n.set("old", dir)
 			err := s.join(s.at(n, "alias"))
 			require.ErrorIs(t, err, want)
 			require.ErrorContains(t, err, "without proof that http://alias is the same server as http://old")
@@ -197,7 +215,7 @@ func TestAddressThatNobodyCanCheckIsNotAccepted(t *testing.T) {
 		require.Equal(t, "old", s.listed())
 		requireNoProbes(t, s.dir)
 
-		n["old"] = ""
+		n.set("old", "")
 		adoption := s.adoptAt(n, "alias")
 		require.Equal(t, "s3://bucket on http://old", adoption.Former())
 		require.False(t, adoption.FormerStoreRead)
@@ -208,17 +226,19 @@ func TestAddressThatNobodyCanCheckIsNotAccepted(t *testing.T) {
 
 func TestOneReachableAddressProvesAnAlias(t *testing.T) {
 	inBubble(t, func(t *testing.T, s *service, n network) {
-		n["third"] = s.dir
+		n.set("third", s.dir)
 		require.NoError(t, s.join(s.at(n, "old")))
 		require.NoError(t, s.join(s.at(n, "alias")))
-		delete(n, "old")
+		n.set("old", "")
 		require.NoError(t, s.join(s.at(n, "third")))
 	})
 }
 
 // onHost returns the bucket at the loopback address of a host, where the directory dir is.
 func (s *service) onHost(host, dir string) *Store {
-	store := s.at(network{"localhost": dir, "old": s.dir}, "localhost")
+	n := reaching(dir, "localhost")
+	n.set("old", s.dir)
+	store := s.at(n, "localhost")
 	store.host = host
 	return store
 }
@@ -254,7 +274,7 @@ func TestOtherAddressOutweighsTheLoopbackOfAnotherHost(t *testing.T) {
 // The second proxy is listed while the first is between its check and the lock.
 func TestOnlyOneOfTwoFirstServersIsListed(t *testing.T) {
 	inBubble(t, func(t *testing.T, s *service, n network) {
-		n["new"] = s.copyStore()
+		n.set("new", s.copyStore())
 		joinOld := sync.OnceValue(func() error { return s.join(s.at(n, "old")) })
 		require.ErrorIs(t, s.join(afterPut(s.at(n, "new"), func(string) error { return joinOld() })), ErrWrongStore)
 		require.Equal(t, "old", s.listed())
@@ -264,7 +284,7 @@ func TestOnlyOneOfTwoFirstServersIsListed(t *testing.T) {
 func TestProofDoesNotOutliveItsBinding(t *testing.T) {
 	inBubble(t, func(t *testing.T, s *service, n network) {
 		require.NoError(t, s.join(s.at(n, "old")))
-		n["new"] = s.copyStore()
+		n.set("new", s.copyStore())
 		late := afterPut(s.at(n, "alias"), func(name string) error {
 			if strings.HasPrefix(name, serversDir) {
 				s.adoptAt(n, "new")
@@ -281,7 +301,7 @@ func TestProofDoesNotOutliveItsBinding(t *testing.T) {
 func TestEveryProbeMustBeSeen(t *testing.T) {
 	inBubble(t, func(t *testing.T, s *service, n network) {
 		s.answerAt(n, "old")
-		n["new"] = s.copyStore()
+		n.set("new", s.copyStore())
 		inTime := 2
 		replicated := afterPut(s.at(n, "new"), func(name string) error {
 			inTime--
@@ -289,7 +309,7 @@ func TestEveryProbeMustBeSeen(t *testing.T) {
 				return nil
 			}
 			require.NoError(t, os.MkdirAll(filepath.Join(s.dir, tenantsDir), 0o700))
-			return os.Link(filepath.Join(n["new"], name), filepath.Join(s.dir, name))
+			return os.Link(filepath.Join(n.dir("new"), name), filepath.Join(s.dir, name))
 		})
 		require.ErrorIs(t, s.bind(replicated), ErrWrongStore)
 	})
@@ -300,7 +320,8 @@ func TestManyProcessesProveTheirAddressAtOnce(t *testing.T) {
 		for range 3 {
 			s.answerAt(n, "old")
 		}
-		elsewhere := network{"alias": s.dir, "new": s.copyStore()}
+		elsewhere := reaching(s.dir, "alias")
+		elsewhere.set("new", s.copyStore())
 		var aliasErrs, copyErrs [3]error
 		var starts sync.WaitGroup
 		for i := range aliasErrs {
@@ -318,12 +339,12 @@ func TestManyProcessesProveTheirAddressAtOnce(t *testing.T) {
 func TestDeposedProxyVouchesForNoAddress(t *testing.T) {
 	inBubble(t, func(t *testing.T, s *service, n network) {
 		s.answerAt(n, "old")
-		n["new"] = s.copyStore()
+		n.set("new", s.copyStore())
 		s.adoptAt(n, "new")
 		require.NoError(t, s.join(s.at(n, "new")))
 
 		require.NoError(t, os.RemoveAll(s.dir)) // the former server now mirrors the adopted one
-		require.NoError(t, os.CopyFS(s.dir, os.DirFS(n["new"])))
+		require.NoError(t, os.CopyFS(s.dir, os.DirFS(n.dir("new"))))
 		require.ErrorContains(t, s.bind(s.at(n, "old")), "has a copy")
 	})
 }
@@ -332,7 +353,7 @@ func TestClusterAloneCannotDirectRequestsToAnAddress(t *testing.T) {
 	inBubble(t, func(t *testing.T, s *service, n network) {
 		store := s.at(n, "old")
 		require.NoError(t, s.join(store))
-		n["recorded"] = s.dir
+		n.set("recorded", s.dir)
 		recorded := store.bound.servers
 		recorded.Servers = nil
 		recorded = recorded.with(s.at(n, "recorded").ownServer())
@@ -369,7 +390,7 @@ func TestAdoptionOfACopyOnAnotherServerComparesAndDeposes(t *testing.T) {
 	inBubble(t, func(t *testing.T, s *service, n network) {
 		former := s.replicaAt(n, "old")
 		o := former.start(acme).write("a")
-		n["new"] = s.copyStore()
+		n.set("new", s.copyStore())
 		o.write("b")
 
 		adoption := s.adoptAt(n, "new")
@@ -392,14 +413,14 @@ func TestAdoptionOfACopyOnAnotherServerComparesAndDeposes(t *testing.T) {
 func TestAdoptionOnAnotherServerComparesAgainAndCanBeRepeated(t *testing.T) {
 	inBubble(t, func(t *testing.T, s *service, n network) {
 		o := s.replicaAt(n, "old").start(acme).write("a")
-		n["new"] = s.copyStore()
+		n.set("new", s.copyStore())
 		_, err := s.at(n, "new").Adopt(t.Context(), administrator{s.cluster, func() {}}, func(Adoption) error {
 			o.write("b")
 			return nil
 		})
 		require.ErrorContains(t, err, "s3://bucket on http://old has gained data meanwhile")
 
-		n["new"] = s.copyStore()
+		n.set("new", s.copyStore())
 		adoption := s.adoptAt(n, "new")
 		require.True(t, adoption.FormerStoreRead)
 		require.Empty(t, adoption.Behind)
@@ -411,7 +432,7 @@ func TestAdoptionOnAnotherServerComparesAgainAndCanBeRepeated(t *testing.T) {
 func TestRestoredClusterAdoptsACopyWhileTheOriginalIsInUse(t *testing.T) {
 	inBubble(t, func(t *testing.T, s *service, n network) {
 		o := s.replicaAt(n, "old").start(acme).write("a")
-		n["new"] = s.copyStore()
+		n.set("new", s.copyStore())
 		copied, restored := s.at(n, "new"), leasetest.NewMemory(s.clock)
 		for _, key := range []string{BindingKey("notes"), copied.serversKey()} {
 			saved, err := s.cluster.Get(t.Context(), lease.GetRequest{Key: key})
@@ -434,7 +455,7 @@ func TestAdoptionListsAnAliasForProxiesThatCannotProveIt(t *testing.T) {
 	inBubble(t, func(t *testing.T, s *service, n network) {
 		running := s.replicaAt(n, "old")
 		require.True(t, s.adoptAt(n, "alias").AlreadyBound)
-		require.NoError(t, s.join(s.at(network{"alias": s.dir}, "alias")))
+		require.NoError(t, s.join(s.at(reaching(s.dir, "alias"), "alias")))
 		require.Equal(t, "a", running.start(acme).write("a").notes())
 	})
 }
