@@ -75,6 +75,24 @@ func TestGoVersionIsTheSameEverywhere(t *testing.T) {
 	}
 }
 
+// At a second version, a module and all that import it are compiled and analyzed again. For Kubernetes, that takes
+// minutes.
+func TestModulesRequireTheSameVersions(t *testing.T) {
+	requirement := regexp.MustCompile(`(?m)^\t(\S+) (v\S+)`)
+	type first struct{ file, version string }
+	seen := map[string]first{}
+	for file, text := range committedFiles(t, "*go.mod") {
+		for _, found := range requirement.FindAllStringSubmatch(text, -1) {
+			module, version := found[1], found[2]
+			if other, ok := seen[module]; ok && other.version != version {
+				t.Errorf("%s requires %s %s, but %s requires %s", file, module, version, other.file, other.version)
+			}
+			seen[module] = first{file, version}
+		}
+	}
+	require.Contains(t, seen, "k8s.io/client-go")
+}
+
 // Calling synctest.Test directly can crash the race detector: see package bubble.
 func TestSynctestIsOnlyCalledThroughBubble(t *testing.T) {
 	err := filepath.WalkDir(root, func(path string, _ fs.DirEntry, err error) error {
