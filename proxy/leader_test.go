@@ -207,6 +207,9 @@ func TestLeaderRunsAgainWithoutARequest(t *testing.T) {
 }
 
 func TestLeaderStartWithoutATimeLimitSaysWhatIsMissing(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates an hour")
+	}
 	simulate(t, func(s *service) {
 		s.logsInfo = true
 		s.config.StartTimeout = 0

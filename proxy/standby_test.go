@@ -75,6 +75,9 @@ func TestStandbyThatCannotKeepItsCopySaysSoAndTakesOver(t *testing.T) {
 }
 
 func TestOwnerStoresVanishedFilesWithinAnHour(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates two hours")
+	}
 	simulateNotes(t, func(s *notesService) {
 		s.startLeader()
 		for range 2 {

@@ -288,6 +288,9 @@ func (r *replica) wantServedSince(t *testing.T, since time.Time) {
 
 // If any kind of traffic bypassed the budget, it would add at least a request every few seconds.
 func TestOutageCostsOneRequestPerSecond(t *testing.T) {
+	if testing.Short() {
+		t.Skip("simulates eight outages of ten minutes")
+	}
 	for name, fail := range map[string]func(*meteredCluster){
 		"no leader":  func(m *meteredCluster) { rejectWith(lease.ErrUnavailable, m.nodes...) },
 		"overloaded": func(m *meteredCluster) { delayResponses(time.Hour, m.nodes...) },

@@ -243,6 +243,9 @@ func TestBalancingPacesStreams(t *testing.T) {
 }
 
 func TestBalancingMovesManyKeysWithEndlessCallers(t *testing.T) {
+	if testing.Short() {
+		t.Skip("moves 800 keys")
+	}
 	withFleet(t, func(f *fleet) {
 		a := f.joinOne(config{})
 		for _, key := range keys(1600) { // more have to wait than a peer adopts at a time
