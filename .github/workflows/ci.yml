@@ -20,7 +20,7 @@ jobs:
       matrix:
         # The steps of .ci/run, split into parallel jobs.
         targets:
-          - verify verify-api spec
+          - verify lint-large verify-api spec
           - test-plain test-race test-slow
           - test test-modules test-flood
     runs-on: ubuntu-latest
