@@ -4,7 +4,9 @@ package proxy_test
 
 import (
 	"context"
+	"errors"
 	"log/slog"
+	"strings"
 	"sync"
 	"time"
 
@@ -86,6 +88,12 @@ func (n nemesis) switchOver(owner *notesReplica, key string, lifetime time.Durat
 	target := n.anyReplica(n.random)
 	for target == owner {
 		target = n.anyReplica(n.random)
+	}
+	// After several faults, its probation would outlast all attempts. A new process has none.
+	if health := target.health(); strings.Contains(health, "recovering") {
+		n.Logf("restarting %s: %s", target.name, health)
+		replacing(func(r *notesReplica) { r.signal() })(n, target, key)
+		return errors.New("the target was on probation")
 	}
 	c := n.beginCommand(n.config.TTL)
 	defer c.exit()

@@ -74,7 +74,8 @@ func decideMove(current lease.Result, replicas []ReplicaInfo, address string) (M
 	case from < 0:
 		return Moved{}, fmt.Errorf("the key's owner, %q, is not a replica; if it is a command, retry when it has ended", current.Record.Owner)
 	case !to.Accepting && replicas[from].Peer != to.Peer:
-		return Moved{}, fmt.Errorf("the replica at %q takes no keys, because it is full, unhealthy or shutting down", to.Address)
+		return Moved{}, fmt.Errorf("the replica at %q takes no keys, because it is full, unhealthy, recovering or shutting down",
+			to.Address)
 	case better >= 0:
 		return Moved{}, fmt.Errorf("the replica at %q would take the key back, because its priority is %d and the target's %d; "+
 			"stop that replica, or restart the target with its priority", replicas[better].Address, replicas[better].Priority, to.Priority)
