@@ -84,7 +84,8 @@ func TestPrefetchLeavesOnlyTheLatestChanges(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newService(t)
-			former, next := s.replica(), s.replica()
+			// With a history, the successor would also download replaced files in the background, to log them.
+			former, next := s.replica(), s.replica(withoutHistory)
 			o := former.start(acme).grow(largeBytes).write("a", "a")
 			stored, _ := s.files("")
 			next.Prefetch(t.Context(), acme)
