@@ -2,7 +2,10 @@ package proxy
 
 import (
 	"context"
+	"errors"
+	"net"
 	"os"
+	"syscall"
 	"time"
 
 	"github.com/leasenode/leasenode/internal/test/pipenet"
@@ -82,6 +85,24 @@ func (c *Config) HideProcesses() {
 func (c *Config) NeverStepAside() {
 	c.system.decideHealth = func(last health.Decision, in health.Input) health.Decision {
 		return health.Decide(last, health.Input{Serving: in.Serving, Stopping: in.Stopping})
+	}
+}
+
+// FindClosedPortOnlyForClients leaves it to a client's request to find the application's port closed, however long its dial
+// is stalled. A health check or a test for reuse hangs instead.
+func (c *Config) FindClosedPortOnlyForClients() {
+	c.system = newSystem()
+	dial := c.system.dial
+	c.system.dial = func(ctx context.Context, network, address string) (net.Conn, error) {
+		if ctx.Value(connKey{}) != nil {
+			return dial(context.WithoutCancel(ctx), network, address)
+		}
+		conn, err := dial(ctx, network, address)
+		if errors.Is(err, syscall.ECONNREFUSED) {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
+		return conn, err
 	}
 }
 

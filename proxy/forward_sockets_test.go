@@ -245,7 +245,7 @@ func must[V any](value V, err error) V {
 }
 
 // listenPair returns the addresses of two proxies. The one that gets the first request owns its key.
-func listenPair(t *testing.T, handler http.HandlerFunc) []string {
+func listenPair(t *testing.T, handler http.HandlerFunc, options ...func(*proxy.Config)) []string {
 	app := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodOptions {
 			handler(w, r)
@@ -265,6 +265,9 @@ func listenPair(t *testing.T, handler http.HandlerFunc) []string {
 		c.Listen, c.Upstream = address, app.Listener.Addr().String()
 		c.TTL, c.ShutdownDelay, c.GracePeriod = time.Hour, 0, 0
 		c.Log = slog.New(slog.NewTextHandler(&log, nil))
+		for _, apply := range options {
+			apply(&c)
+		}
 		proxies.Go(func() { assert.NoError(t, proxy.Run(t.Context(), cluster, c)) })
 		polltest.Eventually(t, time.Minute, "the proxy serves", func() bool { return strings.Contains(log.String(), "serving") })
 	}

@@ -24,7 +24,8 @@ func newCheckedServer(t *testing.T) *checkedServer {
 	t.Cleanup(func() { _ = listener.Close() })
 	s := &checkedServer{Listener: listener, sources: map[uint64]bool{}}
 	s.upstream = newUpstream(func(ctx context.Context, network, address string) (net.Conn, error) {
-		conn, err := newSystem().dial(ctx, network, address)
+		// A dial on loopback times out only if this process stalls, and the check then has no result.
+		conn, err := newSystem().dial(context.WithoutCancel(ctx), network, address)
 		if err == nil {
 			s.sources[uint64(conn.LocalAddr().(*net.TCPAddr).Port)] = true
 		}

@@ -9,9 +9,12 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/proxy"
 )
 
-// The application's port closes before the connection of its response, as it can when the process is killed.
+// The application's port closes before the connection of its response, as it can when the process is killed. A health
+// check that noticed would cut any response.
 func TestUnframedResponseIsCutIfTheApplicationHasDied(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
@@ -31,7 +34,7 @@ func TestUnframedResponseIsCutIfTheApplicationHasDied(t *testing.T) {
 				if tt.dies {
 					_ = r.Context().Value(http.ServerContextKey).(*http.Server).Close()
 				}
-			})[0]
+			}, (*proxy.Config).FindClosedPortOnlyForClients)[0]
 			conn := must(net.Dial("tcp", address))
 			defer conn.Close()
 			fmt.Fprint(conn, "GET /t/k/ HTTP/1.1\r\nHost: a\r\n\r\n")
