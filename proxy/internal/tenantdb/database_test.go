@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	dto "github.com/prometheus/client_model/go"
@@ -60,8 +61,13 @@ func TestCommitWithoutAResponseIsStored(t *testing.T) {
 // A Barrier is what a response waits for: it passes when all commits before it are stored. Two barriers are equal if
 // they wait for the same upload. r.objects counts the requests to the store.
 func TestWritesShareAnUploadAndReadsMakeNoRequest(t *testing.T) {
-	r := newService(t).replica()
+	bubble.Test(t, testWritesShareAnUpload)
+}
+
+func testWritesShareAnUpload(t *testing.T) {
+	r := newSerialService(t).replica()
 	o := r.start(acme).write("a")
+	synctest.Wait() // an upload that began before the next commit could include it
 	r.objects.requests.Store(0)
 	require.Equal(t, "a", o.notes())
 	require.True(t, o.Barrier().Passed())
@@ -69,7 +75,8 @@ func TestWritesShareAnUploadAndReadsMakeNoRequest(t *testing.T) {
 	release := r.objects.hold(t) // blocks uploads
 	o.commit("b")
 	first := o.Barrier()
-	r.await("the upload has begun", func() bool { return r.objects.requests.Load() == 1 })
+	synctest.Wait()
+	require.EqualValues(t, 1, r.objects.requests.Load(), "the upload has begun")
 	require.True(t, first == o.Barrier(), "a read waits for the upload in progress")
 	var last Barrier
 	for range 10 {

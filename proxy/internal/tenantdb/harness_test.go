@@ -250,13 +250,15 @@ type observedStore struct {
 	objects.Store
 	requests atomic.Int64
 	up, down atomic.Int64 // bytes of files
-	held     sync.RWMutex
+	// released is a channel, because a wait for a mutex would stop a fake clock.
+	released atomic.Pointer[chan struct{}]
 }
 
 // hold blocks the uploads of files, even past their context, until release is called or the test ends.
 func (s *observedStore) hold(t *testing.T) (release func()) {
-	s.held.Lock()
-	release = sync.OnceFunc(s.held.Unlock)
+	released := make(chan struct{})
+	s.released.Store(&released)
+	release = sync.OnceFunc(func() { close(released) })
 	t.Cleanup(release)
 	return release
 }
@@ -265,9 +267,9 @@ func (s *observedStore) Put(ctx context.Context, name string, content *io.Sectio
 	s.requests.Add(1)
 	if strings.Contains(name, pages) {
 		s.up.Add(content.Size())
-		// This blocks while hold has the write lock.
-		s.held.RLock()
-		defer s.held.RUnlock()
+		if released := s.released.Load(); released != nil {
+			<-*released
+		}
 	}
 	return s.Store.Put(ctx, name, content)
 }
