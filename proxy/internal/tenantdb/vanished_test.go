@@ -178,17 +178,19 @@ func TestCloseKeepsADatabaseOnlyIfALossCannotBeRepaired(t *testing.T) {
 		"stepping aside": {func(r *replica) { expire(r); r.Abandon() }, []string{"ab"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newService(t).replica()
-			r.start(acme).write("a", "b").stop()
-			r.start(acme)
-			test.fault(r)
-			r.expectsLoss = test.want != nil
-			require.Equal(t, r.expectsLoss, r.Close() != nil)
+			bubble.Test(t, func(t *testing.T) { // a real listing can take longer than abandonedAuditTimeout
+				r := newSerialService(t).replica()
+				r.start(acme).write("a", "b").stop()
+				r.start(acme)
+				test.fault(r)
+				r.expectsLoss = test.want != nil
+				require.Equal(t, r.expectsLoss, r.Close() != nil)
 
-			r.service.dir = t.TempDir()
-			r.service.cluster = newSerialService(t).cluster
-			r.service.replica(func(c *Config) { c.TempDir = r.config.TempDir }) // which removes abandoned copies
-			require.Equal(t, test.want, r.keptNotes())
+				r.service.dir = t.TempDir()
+				r.service.cluster = newSerialService(t).cluster
+				r.service.replica(func(c *Config) { c.TempDir = r.config.TempDir }) // which removes abandoned copies
+				require.Equal(t, test.want, r.keptNotes())
+			})
 		})
 	}
 }
@@ -310,16 +312,18 @@ func TestClosingTenantsGiveUpOnASilentStoreTogether(t *testing.T) {
 func TestCloseGivesUpOnAHungMount(t *testing.T) {
 	for name, stepsAside := range map[string]bool{"moves": false, "steps aside": true} {
 		t.Run(name, func(t *testing.T) {
-			r, store := newService(t).withImpairedStore()
-			o := r.start(acme).write("a")
-			store.listings.Add(2) // the second never comes
-			defer store.listings.Done()
-			store.silent.Store(true)
-			if stepsAside {
-				r.Abandon()
-			}
-			require.NoError(t, o.Close(t.Context()))
-			require.Empty(t, r.keptNotes())
+			bubble.Test(t, func(t *testing.T) { // a real close can take longer than abandonedCallTime
+				r, store := newSerialService(t).withImpairedStore()
+				o := r.start(acme).write("a")
+				store.listings.Add(2) // the second never comes
+				defer store.listings.Done()
+				store.silent.Store(true)
+				if stepsAside {
+					r.Abandon()
+				}
+				require.NoError(t, o.Close(t.Context()))
+				require.Empty(t, r.keptNotes())
+			})
 		})
 	}
 }
