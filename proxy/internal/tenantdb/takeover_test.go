@@ -57,6 +57,19 @@ func (s *interruptedStore) Delete(ctx context.Context, names []string) error {
 	return s.Store.Delete(ctx, names)
 }
 
+// hangDeletions returns a store whose deletions report their names, and fail when the test ends.
+func hangDeletions(t *testing.T) (*interruptedStore, <-chan []string) {
+	deletions := make(chan []string)
+	return &interruptedStore{delete: func(names []string) error {
+		select {
+		case deletions <- names:
+		case <-t.Context().Done():
+		}
+		<-t.Context().Done()
+		return objects.ErrUnavailable
+	}}, deletions
+}
+
 func TestFormerOwnerCannotOverwriteItsSuccessor(t *testing.T) {
 	s := newService(t)
 	former := s.replica().start(acme).write("a")
@@ -226,12 +239,7 @@ func TestDeletionOfPartOfTheGarbageKeepsTheHead(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := newService(t)
 			s.replica().start(acme).write("a", "b", "c").stop()
-			garbage := make(chan []string, 1)
-			store := &interruptedStore{delete: func(names []string) error {
-				garbage <- names
-				<-t.Context().Done()
-				return nil
-			}}
+			store, garbage := hangDeletions(t)
 			o := s.replica(withoutHistory, store.install).start(acme).write("d")
 			names := <-garbage
 			require.Greater(t, len(names), 2)
