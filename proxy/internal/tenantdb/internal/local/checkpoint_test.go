@@ -6,6 +6,7 @@ import (
 	"context"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
@@ -82,9 +83,13 @@ func TestCheckpointTakesTheWriteLockOnlyForAnOvergrownWAL(t *testing.T) {
 			rejected++
 		}
 	}}
+	checkpoint := func() (complete bool, err error) {
+		r.copy.nextPause = time.Time{} // or the duration of the previous checkpoint would decide
+		return r.copy.Checkpoint(busy)
+	}
 	for _, limit := range []int64{maxWALBytes, 0} {
 		r.copy.maxWALBytes = limit
-		complete, err := r.copy.Checkpoint(busy)
+		complete, err := checkpoint()
 		require.NoError(t, err)
 		require.Equal(t, limit == 0, complete)
 		require.Equal(t, limit == 0, rejected > 0)
@@ -98,7 +103,7 @@ func TestCheckpointTakesTheWriteLockOnlyForAnOvergrownWAL(t *testing.T) {
 	r.exec("INSERT INTO t VALUES ('b')")
 	r.capture()
 	rejected = 0
-	_, err = r.copy.Checkpoint(busy)
+	_, err = checkpoint()
 	require.NoError(t, err)
 	require.Zero(t, rejected)
 	r.compare()
