@@ -39,7 +39,7 @@ func TestWakesCostOnlyTheirChanges(t *testing.T) {
 	for range 20 {
 		o := r.start(acme).write("a")
 		o.stop()
-		require.Len(t, o.chain, 2)
+		require.Len(t, o.chainFiles(), 2)
 	}
 	require.Less(t, r.objects.up.Load(), int64(20*8<<10))
 	require.InEpsilon(t, largeBytes, r.objects.down.Load(), 0.05)
@@ -169,7 +169,10 @@ func TestCacheYieldsWhenTheDiskIsShort(t *testing.T) {
 		disk.free.Store(int64(step.free))
 		require.NoError(t, r.CheckDisk(t.Context()))
 		r.await("the oldest entries are gone", func() bool { return len(r.localFiles()) <= 2*step.files })
-		require.Equal(t, step.files, r.cache.entries.Len())
+		r.cache.mu.Lock()
+		entries := r.cache.entries.Len()
+		r.cache.mu.Unlock()
+		require.Equal(t, step.files, entries)
 	}
 	r.Prefetch(t.Context(), "notes/a")
 	require.Empty(t, r.localFiles())

@@ -413,7 +413,7 @@ func TestSchemaIsNeverNeeded(t *testing.T) {
 func TestMissingLocalFileRestartsTheDatabase(t *testing.T) {
 	r := newService(t).replica()
 	o := r.start(acme).write(strings.Split(strings.Repeat("a", 32), "")...)
-	require.NoError(t, os.Remove(o.copy.FilePath(o.chain[1])))
+	require.NoError(t, os.Remove(o.copy.FilePath(o.chainFiles()[1])))
 	o.commit("b")
 	r.await("the merge has failed the database", func() bool { return o.Context().Err() != nil })
 	require.Len(t, r.start(acme).notes(), 33)

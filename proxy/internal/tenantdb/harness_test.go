@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -26,6 +27,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
 )
 
 // This file has the helpers of the package's tests. A [service] has replicas, and a [replica] starts a tenant,
@@ -190,6 +192,19 @@ func (o owner) write(notes ...string) owner {
 }
 
 func (o owner) flush() { require.NoError(o.t, o.Barrier().Wait(o.t.Context())) }
+
+// chainFiles returns the files that restore the last upload. The lock is needed even after a flush, because the race
+// detector does not see that a later upload follows from a commit.
+func (o owner) chainFiles() []catalog.File {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return slices.Clone(o.chain)
+}
+
+func (o owner) lastFile() catalog.File {
+	chain := o.chainFiles()
+	return chain[len(chain)-1]
+}
 
 // stop closes the database and releases the key, as in a planned move.
 func (o owner) stop() {

@@ -119,7 +119,7 @@ func (c *chronicle) inexact(step int) (indexes []int) {
 // grown returns the owner of a database that is too large for each merge to give a snapshot.
 func (c *chronicle) grown(r *replica) owner {
 	o := r.start(acme).grow(1 << 20)
-	c.record("", o.chain[0].Version)
+	c.record("", o.chainFiles()[0].Version)
 	return o
 }
 
@@ -444,9 +444,7 @@ func TestFailingArchiveDelaysNoMerge(t *testing.T) {
 			o.write("x")
 			time.Sleep(time.Millisecond)
 		}
-		o.mu.Lock()
-		defer o.mu.Unlock()
-		require.Less(c.t, len(o.chain), 48)
+		require.Less(c.t, len(o.chainFiles()), 48)
 	})
 }
 

@@ -73,7 +73,7 @@ func TestListRevealsMissingObjects(t *testing.T) {
 	absent.stop()
 	incomplete.stop()
 	require.NoError(t, os.RemoveAll(filepath.Join(r.dir, absent.tenant.dir)))
-	require.NoError(t, os.Remove(filepath.Join(r.dir, incomplete.tenant.fileName(incomplete.chain[1]))))
+	require.NoError(t, os.Remove(filepath.Join(r.dir, incomplete.tenant.fileName(incomplete.chainFiles()[1]))))
 
 	unindexed := r.start("notes/new").write("a") // must not make up for the absent one
 	require.NoError(t, os.Remove(filepath.Join(r.dir, unindexed.tenant.indexName())))

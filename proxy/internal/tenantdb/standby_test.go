@@ -29,6 +29,8 @@ func (r *replica) refreshCopy() error {
 }
 
 func (r *replica) cachedCopy() cached {
+	r.cache.mu.Lock()
+	defer r.cache.mu.Unlock()
 	entry, _ := r.cache.entries.Peek(acme)
 	return entry
 }
@@ -105,7 +107,7 @@ func TestStandbyForgetsAStray(t *testing.T) {
 	s := newService(t)
 	o := s.replica().start(acme).write("a").grow(largeBytes).write("b") // no later upload absorbs "a"
 	r := s.startStandby()
-	stray := o.chain[len(o.chain)-1]
+	stray := o.lastFile()
 	path := s.dir + "/" + o.tenant.fileName(stray)
 	require.NoError(t, os.Rename(path, s.dir+".late"))
 	next := s.replica().start(acme)
@@ -125,7 +127,7 @@ func TestStandbyReportsVanishedObjectsAndStoresThemAgain(t *testing.T) {
 			s := newService(t)
 			o := s.replica().start(acme).write("a", "b")
 			r := s.startStandby()
-			require.NoError(t, os.Remove(s.dir+"/"+o.tenant.fileName(o.chain[vanished])))
+			require.NoError(t, os.Remove(s.dir+"/"+o.tenant.fileName(o.chainFiles()[vanished])))
 			require.ErrorIs(t, r.refreshCopy(), ErrCorrupt)
 			mount := s.unmount()
 			require.Error(t, r.refreshCopy())
@@ -167,7 +169,7 @@ func TestStandbyDownloadsALargeFileOnceWhileOthersAreDeleted(t *testing.T) {
 	})
 	o.exec("CREATE TABLE migrated AS SELECT randomblob(?)", largeBytes)
 	o.write("b", "c")
-	store.deleted = o.tenant.fileName(o.chain[len(o.chain)-1])
+	store.deleted = o.tenant.fileName(o.lastFile())
 	store.missed = make(chan struct{})
 	r.objects.down.Store(0)
 

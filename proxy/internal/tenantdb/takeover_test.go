@@ -37,7 +37,7 @@ func (s *interruptedStore) install(c *Config) {
 }
 
 func (s *interruptedStore) Get(ctx context.Context, name string, part objects.Range) ([]byte, error) {
-	if s.beforeGet != nil && strings.Contains(name, pages) {
+	if strings.Contains(name, pages) && s.beforeGet != nil { // in that order, as the manifest is read at any time
 		s.beforeGet()
 	}
 	return s.Store.Get(ctx, name, part)

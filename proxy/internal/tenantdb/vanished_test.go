@@ -105,8 +105,8 @@ func TestStandbyRepairsATruncatedObjectAtItsTakeover(t *testing.T) {
 			o := s.replica().start(acme).write("a", "b", "c")
 			o.stop()
 			standby := s.startStandby()
-			require.Greater(t, o.chain[1].Size, size)
-			require.NoError(t, os.Truncate(s.dir+"/"+o.tenant.fileName(o.chain[1]), size))
+			require.Greater(t, o.chainFiles()[1].Size, size)
+			require.NoError(t, os.Truncate(s.dir+"/"+o.tenant.fileName(o.chainFiles()[1]), size))
 			require.ErrorIs(t, standby.refreshCopy(), ErrCorrupt)
 			require.Equal(t, "abc", standby.start(acme).notes())
 			require.Equal(t, "abc", s.replica().start(acme).notes())
@@ -149,7 +149,7 @@ func TestStartRetriesARepairFromTheCache(t *testing.T) {
 	r, store := newService(t).withImpairedStore()
 	o := r.start(acme).grow(largeBytes).write("a")
 	o.stop()
-	require.NoError(t, os.Remove(r.dir+"/"+o.tenant.fileName(o.chain[0])))
+	require.NoError(t, os.Remove(r.dir+"/"+o.tenant.fileName(o.chainFiles()[0])))
 	store.readOnly.Store(true)
 	require.ErrorIs(t, r.startError(acme), fs.ErrPermission)
 	store.readOnly.Store(false)
@@ -241,7 +241,7 @@ func TestRepairGivesUpOnASilentCluster(t *testing.T) {
 		c.Store.bound.cluster = cluster
 	})
 	o := r.start(acme).write("a", "b")
-	require.NoError(t, os.Remove(r.dir+"/"+o.tenant.fileName(o.chain[0])))
+	require.NoError(t, os.Remove(r.dir+"/"+o.tenant.fileName(o.chainFiles()[0])))
 	cluster.silent.Store(true)
 	r.expectsLoss = true
 	require.ErrorContains(t, r.Close(), "is kept in")
@@ -251,7 +251,7 @@ func TestRepairGivesUpOnASilentCluster(t *testing.T) {
 func TestCloseRetriesItsListing(t *testing.T) {
 	r, store := newService(t).withImpairedStore()
 	o := r.start(acme).write("a", "b")
-	require.NoError(t, os.Remove(r.dir+"/"+o.tenant.fileName(o.chain[0])))
+	require.NoError(t, os.Remove(r.dir+"/"+o.tenant.fileName(o.chainFiles()[0])))
 	store.throttled.Store(true)
 	o.stop()
 	require.Equal(t, "ab", r.service.replica().start(acme).notes())
@@ -380,7 +380,7 @@ func TestCloseFailsIfItCanNeitherRepairNorKeepADatabase(t *testing.T) {
 	r, store := newService(t).withImpairedStore()
 	r.expectsLoss = true
 	o := r.start(acme).write("a", "b")
-	require.NoError(t, os.Remove(r.dir+"/"+o.tenant.fileName(o.chain[0])))
+	require.NoError(t, os.Remove(r.dir+"/"+o.tenant.fileName(o.chainFiles()[0])))
 	require.NoError(t, os.WriteFile(filepath.Join(string(o.copy.Dir), "../..", cacheGroup), nil, 0o600))
 	store.readOnly.Store(true)
 	require.ErrorContains(t, r.Close(), acme+" could not be kept")
