@@ -177,7 +177,11 @@ func (r *restorer) restoreRequested(ctx context.Context, c catalog.Catalog, req 
 		chain, err = p.restoreNamed(ctx, req.Version)
 	}
 	if err == nil && req.Version.IsZero() {
-		if f, found := p.misdatedFile(ctx, chain, req.At); found {
+		f, found, err := p.misdatedFile(ctx, chain, req.At)
+		if err != nil {
+			return nil, err
+		}
+		if found {
 			chain, err = r.restoreRequested(ctx, c.WithoutFile(f), req, result)
 			result.Corrupt = append(result.Corrupt, r.fileName(f))
 			return chain, err

@@ -3,6 +3,7 @@
 package tenantdb
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -17,6 +18,7 @@ import (
 
 	dto "github.com/prometheus/client_model/go"
 	"github.com/stretchr/testify/require"
+	"github.com/superfly/ltx"
 
 	"github.com/leasenode/leasenode/internal/base/diskspace"
 	"github.com/leasenode/leasenode/internal/test/bubble"
@@ -263,6 +265,33 @@ func TestDamagedUploadLeavesAGapInTheHistory(t *testing.T) {
 	}
 }
 
+// headerOnlyStore fails each read of more than the header of one file.
+type headerOnlyStore struct {
+	objects.Store
+	path string
+	fail func(path string) error
+}
+
+func (s headerOnlyStore) Get(ctx context.Context, name string, part objects.Range) ([]byte, error) {
+	if strings.HasSuffix(s.path, name) && part.Length > ltx.HeaderSize {
+		return nil, s.fail(s.path)
+	}
+	return s.Store.Get(ctx, name, part)
+}
+
+// exportWithHeaderOnly exports acme through a [headerOnlyStore].
+func (s *service) exportWithHeaderOnly(at time.Time, path string, fail func(path string) error) (notes string, err error) {
+	store := s.store(Location{s.dir, "notes"})
+	store.objects.Store = headerOnlyStore{store.objects.Store, path, fail}
+	req := ExportRequest{Key: acme, At: at, Path: filepath.Join(s.tempDir(), "export.db")}
+	if _, err := store.Export(s.t.Context(), req); err != nil {
+		return "", err
+	}
+	return connect(s.t, req.Path).notes(), nil
+}
+
+func failForGood(string) error { return objects.Permanent(objects.ErrUnavailable) }
+
 func TestCorruptTimeOfTheNextUploadMakesAnExportInexact(t *testing.T) {
 	chronicleTest(t, func(c *chronicle) {
 		c.write(c.grown(c.replica()), 3).stop()
@@ -272,6 +301,9 @@ func TestCorruptTimeOfTheNextUploadMakesAnExportInexact(t *testing.T) {
 		content[35] ^= 2 // 99 days later
 		require.NoError(c.t, os.WriteFile(paths[0], content, 0o600))
 		require.Equal(c.t, []string{strings.TrimPrefix(paths[0], c.dir+"/")}, c.check(3).Corrupt)
+
+		_, err = c.exportWithHeaderOnly(c.moments[3].at, paths[0], failForGood)
+		require.ErrorIs(c.t, err, objects.ErrUnavailable, "the time could not be verified")
 	})
 }
 
@@ -293,12 +325,22 @@ func TestCorruptTimeSelectsNoLaterVersion(t *testing.T) {
 	require.NoError(t, err)
 	content[39] ^= 16 // from 80 ms to 64 ms
 	require.NoError(t, os.WriteFile(paths[2], content, 0o600))
+	at := time.UnixMilli(946684800070)
 
-	notes, result, err := s.exportAs(ExportRequest{At: time.UnixMilli(946684800070)})
+	notes, result, err := s.exportAs(ExportRequest{At: at})
 	require.NoError(t, err)
 	require.Equal(t, "0,1,", notes)
 	require.True(t, result.Exact)
 	require.Equal(t, []string{strings.TrimPrefix(paths[2], s.dir+"/")}, result.Corrupt)
+
+	_, err = s.exportWithHeaderOnly(at, paths[2], failForGood)
+	require.ErrorIs(t, err, objects.ErrUnavailable, "the time could not be verified")
+
+	notes, err = s.exportWithHeaderOnly(at, paths[2], func(path string) error {
+		return cmp.Or(os.Remove(path), objects.ErrNotFound) // as an owner deletes garbage
+	})
+	require.NoError(t, err)
+	require.Equal(t, "0,1,", notes)
 }
 
 // The time of an epoch's first upload says until when its origin is exact, and when that expires.

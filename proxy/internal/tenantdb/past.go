@@ -179,12 +179,11 @@ func (p *past) restoreAt(ctx context.Context, at time.Time) (chain []catalog.Fil
 		if errors.Is(err, ErrCorrupt) {
 			continue
 		}
-		precision.ClocksDisagree = ambiguous
-		if period := p.timeline.PeriodOf(u.Version); !period.Includes(at) {
-			precision.IncompleteSince = period.Until.UTC()
-		} else if err == nil && p.endsWithCorruptFile(ctx, u.Version, period) {
-			precision.IncompleteSince = period.From.UTC()
+		if err != nil {
+			return nil, precision, err
 		}
+		precision.ClocksDisagree = ambiguous
+		precision.IncompleteSince, err = p.incompleteSince(ctx, u.Version, at)
 		precision.Exact = precision == Precision{}
 		return chain, precision, err
 	}
@@ -201,32 +200,43 @@ func (p *past) restoreAt(ctx context.Context, at time.Time) (chain []catalog.Fil
 	return nil, precision, err
 }
 
+// incompleteSince returns the time from which v may lack writes that were acknowledged by at, or zero if it lacks none.
+func (p *past) incompleteSince(ctx context.Context, v catalog.Version, at time.Time) (time.Time, error) {
+	period := p.timeline.PeriodOf(v)
+	if !period.Includes(at) {
+		return period.Until.UTC(), nil
+	}
+	// If the period has its end from a corrupt file, it may have ended sooner. A file that is too large to download for
+	// that alone is trusted.
+	i := slices.IndexFunc(p.unlogged, func(u catalog.Upload) bool { return u.Previous == v && u.Time.Equal(period.Until) })
+	if i < 0 || p.unlogged[i].Size > catalog.MaxLogBytes {
+		return time.Time{}, nil
+	}
+	if excluded, err := p.excludeIfCorrupt(ctx, p.unlogged[i].File); !excluded {
+		return time.Time{}, err
+	}
+	return period.From.UTC(), nil
+}
+
 // misdatedFile returns the corrupt file whose header has made a restored chain seem not to be later than a time. The
 // restore has not verified that file if it has used a merged one.
-func (p *past) misdatedFile(ctx context.Context, chain []catalog.File, at time.Time) (f catalog.File, found bool) {
+func (p *past) misdatedFile(ctx context.Context, chain []catalog.File, at time.Time) (f catalog.File, found bool, err error) {
 	last := chain[len(chain)-1]
 	captured, err := local.CaptureTime(ctx, last, p.dir.Read)
 	i := slices.IndexFunc(p.unlogged, func(u catalog.Upload) bool { return u.Version == last.Version })
 	if err != nil || !captured.After(at) || i < 0 {
-		return f, false
+		return f, false, err
 	}
-	return p.unlogged[i].File, p.excludeIfCorrupt(ctx, p.unlogged[i].File)
+	found, err = p.excludeIfCorrupt(ctx, p.unlogged[i].File)
+	return p.unlogged[i].File, found, err
 }
 
-// endsWithCorruptFile reports whether the period of v has its end from a corrupt file, so that it may have ended sooner.
-// It trusts a file that is too large to download for that alone.
-func (p *past) endsWithCorruptFile(ctx context.Context, v catalog.Version, period Period) bool {
-	i := slices.IndexFunc(p.unlogged, func(u catalog.Upload) bool { return u.Previous == v && u.Time.Equal(period.Until) })
-	if i < 0 || p.unlogged[i].Size > catalog.MaxLogBytes {
-		return false
-	}
-	return p.excludeIfCorrupt(ctx, p.unlogged[i].File)
-}
-
-func (p *past) excludeIfCorrupt(ctx context.Context, f catalog.File) bool {
-	corrupt, isCorrupt := errors.AsType[*local.CorruptError](p.dir.Download(ctx, f, p.fetch))
-	if isCorrupt {
+// excludeIfCorrupt verifies a stored file. An error means that it is not known to be intact or corrupt.
+func (p *past) excludeIfCorrupt(ctx context.Context, f catalog.File) (excluded bool, err error) {
+	err = p.dir.Download(ctx, f, p.fetch)
+	if corrupt, ok := errors.AsType[*local.CorruptError](err); ok {
 		p.exclude(corrupt)
+		return true, nil
 	}
-	return isCorrupt
+	return false, err
 }
