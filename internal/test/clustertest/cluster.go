@@ -243,6 +243,7 @@ func (c *Cluster) Leader() int {
 	c.T.Helper()
 	leader := -1 // not found yet
 	client := c.Dial()
+	defer client.Close() // a test that polls would otherwise reach the limit of connections
 	c.Eventually("a leader serves", func(ctx context.Context) bool {
 		if !serves(ctx, client) {
 			return false
