@@ -174,7 +174,7 @@ func TestExecEvictsAnOwnerThatIsNoReplica(t *testing.T) {
 	require.Equal(t, "200 a", p.note("a"))
 	p.terminate(t)
 	p.finish(t)
-	holding := launch(t, "lock", "tenants/k", "--ttl", "3s", "--endpoints", s.cluster.Endpoints()[0], "--", "sh", "-c", "echo held; sleep 600")
+	holding := launch(t, "lock", "tenants/k", "--ttl", "6s", "--endpoints", s.cluster.Endpoints()[0], "--", "sh", "-c", "echo held; sleep 600")
 	polltest.Eventually(t, waitTimeout, "the key is held", func() bool { return holding.stdout.String() != "" })
 
 	result := s.exec("k", readDatabase())

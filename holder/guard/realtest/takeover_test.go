@@ -308,7 +308,7 @@ func TestLimitsOfEachCheckInPostgreSQL(t *testing.T) {
 			tx = beginWith(t, conn)
 			require.ErrorAs(t, check(t.Context(), tx, guard.Token{Key: key, Epoch: 1}), new(*guard.StaleError))
 			require.Equal(t, "1s", limit(tx), name)
-			require.NoError(t, tx.Rollback())
+			_ = tx.Rollback() // that limit may have ended the session
 		}
 	}
 }
