@@ -61,10 +61,10 @@ func (c operatorCommand) exit() {
 func (c operatorCommand) kill() { c.store.Partition() }
 
 // take asks the key's owner for a handover.
-func (c operatorCommand) take(key string) (*holder.Lease, error) {
+func (c operatorCommand) take(ctx context.Context, key string) (*holder.Lease, error) {
 	var asking sync.WaitGroup
 	defer asking.Wait()
-	ctx, cancel := context.WithTimeout(c.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
 	var once sync.Once
 	return c.holder.Await(ctx, c.config.Service+"/"+key, holder.WithWaitObserver(func(held lease.HeldError) {
@@ -77,9 +77,16 @@ func (n nemesis) killExec(_ *notesReplica, key string) (hadKey bool) {
 	c := n.beginCommand(n.config.TTL)
 	defer c.exit()
 	defer c.kill()
-	early := time.AfterFunc(upTo(n.random, 500*time.Millisecond), c.kill)
+	// A handover takes milliseconds or, after a stream was cut, the grace period.
+	longest := pick(n.random, []time.Duration{500 * time.Millisecond, 3 * n.config.GracePeriod})
+	alive, cancel := context.WithCancel(n.Context())
+	defer cancel()
+	early := time.AfterFunc(upTo(n.random, longest), func() {
+		c.kill()
+		cancel()
+	})
 	defer early.Stop()
-	_, err := c.take(key)
+	_, err := c.take(alive, key)
 	return err == nil
 }
 

@@ -153,7 +153,7 @@ func editing(change edit) func(nemesis, *notesReplica, string) bool {
 		}
 		c := n.beginCommand(time.Minute)
 		defer c.exit()
-		held, err := c.take(key)
+		held, err := c.take(n.Context(), key)
 		if err != nil {
 			return false
 		}
