@@ -250,6 +250,8 @@ func (r *notesReplica) loseHost() {
 	r.objects.inject("", reject)
 	r.crash(errKilled)
 	r.signal()
+	// Its application must not serve the next request. Unlike synctest.Wait, a sleep allows concurrent callers.
+	time.Sleep(time.Nanosecond)
 }
 
 // noteRequest is a write, or a read if it has no note.

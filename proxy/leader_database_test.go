@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -177,6 +178,7 @@ func TestLeaderThatCommitsOnlyInItsStartIsWarned(t *testing.T) {
 		require.NotContains(s, r.log.String(), warning)
 
 		s.currentRun().crash(errKilled)
+		synctest.Wait() // or the run that has crashed could serve the first read
 		post()
 		require.Contains(s, r.log.String(), warning)
 	})
