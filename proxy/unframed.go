@@ -7,7 +7,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"os"
 	"slices"
 	"sync"
 	"syscall"
@@ -18,9 +17,13 @@ import (
 // same, so the proxy ends such a response only if the server has outlived it. That cannot reveal the failure of a single
 // handler or worker.
 
-// survivalTimeout is how long each step of that check waits for a busy server. The kernel closes all sockets of a dead
-// process much sooner.
-const survivalTimeout = 100 * time.Millisecond
+const (
+	// survivalTimeout is how long that check waits for a busy server. The kernel closes all sockets of a dead process
+	// much sooner.
+	survivalTimeout = 100 * time.Millisecond
+	// survivalAttempts is how often a step must time out. Once, that may be because the proxy itself has stalled.
+	survivalAttempts = 2
+)
 
 func isUnframed(r *http.Response) bool {
 	hasBody := r.Body != http.NoBody && r.StatusCode != http.StatusSwitchingProtocols
@@ -50,18 +53,26 @@ func (u *upstream) checkSurvival(ctx context.Context, address string) error {
 	return fmt.Errorf("the application was gone at the end of a response without a length: %w", err)
 }
 
-func (u *upstream) dialBriefly(ctx context.Context, address string) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, survivalTimeout)
-	defer cancel()
-	return u.dial(ctx, "tcp", address)
+func (u *upstream) dialBriefly(ctx context.Context, address string) (conn net.Conn, err error) {
+	for range survivalAttempts {
+		attempt, cancel := context.WithTimeout(ctx, survivalTimeout)
+		conn, err = u.dial(attempt, "tcp", address)
+		cancel()
+		if !isTimeout(err) {
+			break
+		}
+	}
+	return conn, err
+}
+
+func isTimeout(err error) bool {
+	netErr, ok := errors.AsType[net.Error](err)
+	return ok && netErr.Timeout()
 }
 
 // isInconclusive reports whether a dial has failed because the server's queue is full, or the proxy lacks a socket.
 func isInconclusive(err error) bool {
-	if timeout, ok := errors.AsType[net.Error](err); ok && timeout.Timeout() {
-		return true
-	}
-	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.EADDRNOTAVAIL)
+	return isTimeout(err) || errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.EADDRNOTAVAIL)
 }
 
 // sendEmpty ends a new connection without a request, and reports whether the server aborts it. The error is the dial's.
@@ -79,18 +90,23 @@ func (u *upstream) sendEmpty(ctx context.Context, address string) (reset bool, e
 		defer u.checkPorts.put(tcp.LocalAddr().(*net.TCPAddr).Port)
 	}
 	_ = conn.Close()
-	return end != nil && !errors.Is(end, io.EOF) && !errors.Is(end, os.ErrDeadlineExceeded), nil
+	return end != nil && !errors.Is(end, io.EOF) && !isTimeout(end), nil
 }
 
 // awaitClose shuts down the sending side of conn, and returns the error of the next read.
-func awaitClose(conn net.Conn) error {
+func awaitClose(conn net.Conn) (err error) {
 	if half, ok := conn.(interface{ CloseWrite() error }); ok {
 		if err := half.CloseWrite(); err != nil {
 			return err
 		}
 	}
-	_ = conn.SetReadDeadline(time.Now().Add(survivalTimeout))
-	_, err := conn.Read(make([]byte, 1))
+	for range survivalAttempts {
+		_ = conn.SetReadDeadline(time.Now().Add(survivalTimeout / survivalAttempts))
+		_, err = conn.Read(make([]byte, 1))
+		if !isTimeout(err) {
+			break
+		}
+	}
 	return err
 }
 

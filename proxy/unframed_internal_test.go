@@ -18,6 +18,7 @@ import (
 type scriptedConn struct {
 	net.Conn
 	err      error
+	stalls   bool // the first read begins after its deadline
 	deadline time.Time
 	open     *int
 }
@@ -27,6 +28,10 @@ func (c *scriptedConn) SetReadDeadline(t time.Time) error { c.deadline = t; retu
 func (c *scriptedConn) Close() error { *c.open--; return nil }
 
 func (c *scriptedConn) Read([]byte) (int, error) {
+	if c.stalls {
+		c.stalls = false
+		return 0, os.ErrDeadlineExceeded
+	}
 	if c.err == os.ErrDeadlineExceeded {
 		time.Sleep(time.Until(c.deadline))
 	}
@@ -34,7 +39,11 @@ func (c *scriptedConn) Read([]byte) (int, error) {
 }
 
 func TestSurvivalCheckCutsOnlyForADeadServer(t *testing.T) {
-	type attempt struct{ dial, read error }
+	type attempt struct {
+		dial, read error
+		stalls     bool
+	}
+	timeout, refused := attempt{dial: context.DeadlineExceeded}, attempt{dial: syscall.ECONNREFUSED}
 	for name, tt := range map[string]struct {
 		attempts []attempt
 		dead     bool
@@ -43,11 +52,17 @@ func TestSurvivalCheckCutsOnlyForADeadServer(t *testing.T) {
 		"closes the connection":    {attempts: []attempt{{read: io.EOF}}},
 		"resets it, and listens":   {attempts: []attempt{{read: syscall.ECONNRESET}, {}}},
 		"is busy":                  {attempts: []attempt{{read: os.ErrDeadlineExceeded}}, takes: 100 * time.Millisecond},
-		"has a full queue":         {attempts: []attempt{{dial: context.DeadlineExceeded}}, takes: 100 * time.Millisecond},
+		"has a full queue":         {attempts: []attempt{timeout, timeout}, takes: 200 * time.Millisecond},
 		"proxy has no descriptors": {attempts: []attempt{{dial: syscall.EMFILE}}},
-		"port has closed":          {attempts: []attempt{{dial: syscall.ECONNREFUSED}}, dead: true},
-		"port closes last":         {attempts: []attempt{{read: syscall.ECONNRESET}, {dial: syscall.ECONNREFUSED}}, dead: true},
+		"port has closed":          {attempts: []attempt{refused}, dead: true},
+		"port closes last":         {attempts: []attempt{{read: syscall.ECONNRESET}, refused}, dead: true},
 		"has exited":               {attempts: []attempt{{dial: errExited}}, dead: true},
+
+		"proxy stalls in the dial": {attempts: []attempt{timeout, refused}, dead: true, takes: 100 * time.Millisecond},
+		"proxy stalls in the read": {attempts: []attempt{{read: syscall.ECONNRESET, stalls: true}, refused}, dead: true},
+		"proxy stalls after a reset": {
+			attempts: []attempt{{read: syscall.ECONNRESET}, timeout, refused}, dead: true, takes: 100 * time.Millisecond,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
@@ -62,7 +77,7 @@ func TestSurvivalCheckCutsOnlyForADeadServer(t *testing.T) {
 						return nil, next.dial
 					}
 					open++
-					return &scriptedConn{err: next.read, open: &open}, nil
+					return &scriptedConn{err: next.read, stalls: next.stalls, open: &open}, nil
 				})
 				began := time.Now()
 				err := u.checkSurvival(t.Context(), "app:80")
