@@ -60,6 +60,22 @@ func TestGrowthCausesNoSnapshot(t *testing.T) {
 	require.Len(t, o.chain, 2)
 }
 
+// Until the upload of a VACUUM, the chain has the large database, so a snapshot would save nothing.
+func TestShrinkingCausesASnapshotOnlyOnceItIsStored(t *testing.T) {
+	r := newService(t).replica()
+	o := r.start(acme).grow(largeBytes).write("a")
+	release := r.objects.hold(t)
+	o.exec("DROP TABLE large; VACUUM")
+	o.mu.Lock()
+	early := o.compactionLocked()
+	o.mu.Unlock()
+	require.Nil(t, early)
+
+	release()
+	r.await("the chain is a small snapshot", func() bool { return len(o.chainFiles()) == 1 && o.lastFile().Size < 10_000 })
+	require.Less(t, r.objects.up.Load(), int64(largeBytes+100_000))
+}
+
 // Whatever the owner does after the prefetch, the successor must have exactly its last version.
 func TestPrefetchLeavesOnlyTheLatestChanges(t *testing.T) {
 	for name, test := range map[string]struct {
