@@ -65,10 +65,11 @@ func controls() []control {
 				File: tenantdb + "internal/catalog/catalog.go",
 				Old:  "Head() Version {",
 				New: `Head() Version {
-					if len(c.Files) > 0 {
-						return slices.MaxFunc(c.Files, func(f, g File) int {
-							return cmp.Or(f.Time.Compare(g.Time), f.Version.Compare(g.Version))
-						}).Version
+					ancestors, _ := c.ancestors(c.newest().Version)
+					for _, f := range slices.Backward(c.Files) {
+						if !ancestors.includes(f.Version) {
+							return f.Version
+						}
 					}
 				`,
 			}}, keepFiles...),
