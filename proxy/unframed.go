@@ -18,8 +18,8 @@ import (
 // handler or worker.
 
 const (
-	// survivalTimeout is how long that check waits for a busy server. The kernel closes all sockets of a dead process
-	// much sooner.
+	// survivalTimeout limits each dial of that check, and all its reads together. The kernel closes all sockets of a
+	// dead process much sooner.
 	survivalTimeout = 100 * time.Millisecond
 	// survivalAttempts is how often a step must time out. Once, that may be because the proxy itself has stalled.
 	survivalAttempts = 2
