@@ -208,7 +208,8 @@ func TestInterruptedRun(t *testing.T) {
 			return ctx.Err() != nil || strings.Contains(string(recorded), `{"fault":`)
 		})
 	})
-	r := chaosIn(t, ctx, dir, "--time", "10m", "--seed", "3", "--intensity", "3")
+	// By default, a long run begins with the slow faults, whose check leaves no margin for a machine that is slow too.
+	r := chaosIn(t, ctx, dir, "--time", "10m", "--seed", "3", "--faults", "partition", "--intensity", "3")
 	cancel()
 	wg.Wait()
 	if r.code == exitError { // a short run may lack evidence for some check

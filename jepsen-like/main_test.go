@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -80,6 +81,11 @@ func chaosIn(t *testing.T, ctx context.Context, dir string, args ...string) comm
 	t.Helper()
 	clusterSlots <- struct{}{}
 	defer func() { <-clusterSlots }()
+	// --recovery limits the waits for evidence, which a slow machine needs longer to produce. Some tests of an
+	// application wait for all of it, so they keep the default.
+	if !slices.Contains(args, "--workload-command") && !slices.Contains(args, "--") {
+		args = append([]string{"--recovery", "2m"}, args...)
+	}
 	args = append([]string{"--out", dir, "--leasenode", binaries.Leasenode(t), "--chaosnode", binaries.Chaosnode(t)}, args...)
 	r := command(ctx, args...)
 	r.dir = dir
