@@ -374,7 +374,18 @@ func testPosition(c cluster, p *page) {
 	p.awaitText(".count", "50 leases")
 	p.awaitText(".by-key", "position/000")
 	read[int](p, "document.querySelector('.table').scrollTop = 500")
-	p.click("#views a", "Activity")
+	// On a busy machine, an update can come between a change of the address and its event.
+	read[string](p, `(async () => {
+		const { UpdateThrottle } = await import('./throttle.js');
+		const { runNow } = UpdateThrottle.prototype;
+		history.pushState(null, '', '#/activity?prefix=position%2F');
+		await new Promise((resolve) => {
+			UpdateThrottle.prototype.runNow = function () { resolve(runNow.call(this)); };
+		});
+		UpdateThrottle.prototype.runNow = runNow;
+		dispatchEvent(new HashChangeEvent('hashchange'));
+		return '';
+	})()`)
 	p.awaitText(".count", "handoffs")
 	read[string](p, "history.back(); ''")
 	p.await("the list is where it was", "document.querySelector('.by-key')?.scrollTop === 500")

@@ -45,7 +45,11 @@ class App {
   #details = null;
   #detailsKey = '';
   #news = null;
-  #updates = new UpdateThrottle(() => this.#view.update());
+  #hash = null; // of the route that is shown
+  #updates = new UpdateThrottle(() => {
+    // The address changes before hashchange fires. The old view must not render the new route.
+    if (location.hash === this.#hash) this.#view.update();
+  });
 
   start() {
     addEventListener('hashchange', () => {
@@ -82,6 +86,7 @@ class App {
 
   /** Renders the current route. */
   #showRoute() {
+    this.#hash = location.hash;
     const { view, prefix, show, key } = route();
     // Only these two parts of the route determine which keys are watched.
     const scope = JSON.stringify([prefix, show === 'all']);
