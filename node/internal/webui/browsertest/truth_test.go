@@ -39,6 +39,7 @@ func TestPageTellsTheTruth(t *testing.T) {
 		{"invisible characters", testInvisibleCharacters},
 		{"inherited names", testInheritedNames},
 		{"position", testPosition},
+		{"tick before a navigation", testTickBeforeNavigation},
 		{"key like a filter", testKeyLikeFilter},
 		{"stalled requests", testStalledRequests},
 		{"no free connection", testNoFreeConnection},
@@ -389,6 +390,24 @@ func testPosition(c cluster, p *page) {
 	p.awaitText(".count", "handoffs")
 	read[string](p, "history.back(); ''")
 	p.await("the list is where it was", "document.querySelector('.by-key')?.scrollTop === 500")
+}
+
+// The list of sessions is rendered at each tick. With the next route's filters, it would lose its position.
+func testTickBeforeNavigation(_ cluster, p *page) {
+	p.load("#/sessions")
+	p.awaitText(".count", "session")
+	renders := read[[]int](p, `(async () => {
+		const [{ News }, { Table }] = await Promise.all([import('./news.js'), import('./table.js')]);
+		let renders = 0;
+		Table.prototype.show = () => renders++;
+		const nextTick = () => new Promise((resolve) => { News.prototype.show = () => resolve(renders); });
+		const before = await nextTick();
+		history.pushState(null, '', '#/leases?find=owner%3Ao');
+		return [before, await nextTick()];
+	})()`)
+	if renders[0] == 0 || renders[1] != renders[0] {
+		p.t.Errorf("%d renders before the address changed, and %d after; want some, and none", renders[0], renders[1]-renders[0])
+	}
 }
 
 func testKeyLikeFilter(c cluster, p *page) {

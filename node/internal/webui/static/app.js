@@ -47,9 +47,13 @@ class App {
   #news = null;
   #hash = null; // of the route that is shown
   #updates = new UpdateThrottle(() => {
-    // The address changes before hashchange fires. The old view must not render the new route.
-    if (location.hash === this.#hash) this.#view.update();
+    if (this.#isRouteShown) this.#view.update();
   });
+
+  /** The address changes before hashchange fires. The old view must not render the new route. */
+  get #isRouteShown() {
+    return location.hash === this.#hash;
+  }
 
   start() {
     addEventListener('hashchange', () => {
@@ -179,7 +183,7 @@ class App {
   #tick() {
     if (document.hidden) return;
     if (this.#updates.isCheap) this.#updates.schedule();
-    this.#view.tick();
+    if (this.#isRouteShown) this.#view.tick();
     this.#details?.tick();
     const watches = [this.#leases, this.#view.watch].filter(Boolean);
     showFreshness(watches, this.#status);
