@@ -81,8 +81,8 @@ func chaosIn(t *testing.T, ctx context.Context, dir string, args ...string) comm
 	t.Helper()
 	clusterSlots <- struct{}{}
 	defer func() { <-clusterSlots }()
-	// --recovery limits the waits for evidence, which a slow machine needs longer to produce. Some tests of an
-	// application wait for all of it, so they keep the default.
+	// --recovery limits the waits for evidence and for the nodes' recovery, which take longer on a slow machine. Some
+	// tests of an application wait for all of it, so they keep the default, and check that stricter limit.
 	if !slices.Contains(args, "--workload-command") && !slices.Contains(args, "--") {
 		args = append([]string{"--recovery", "2m"}, args...)
 	}

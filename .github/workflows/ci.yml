@@ -24,7 +24,7 @@ jobs:
           - test-plain test-race test-slow
           - test test-modules test-flood
     runs-on: ubuntu-latest
-    timeout-minutes: 45
+    timeout-minutes: 90 # leaves time for the Makefile's HANG_TIMEOUT, which prints the goroutines
     container:
       image: golang:1.27-bookworm
       # Tests mount file systems, orphan processes and store data in /dev/shm.
