@@ -13,7 +13,7 @@ var errAddressChanged = errors.New("member address changed")
 // addressGuard wraps raft's transport, and drops responses to entries that were sent to an address
 // which the leader has changed since. raft sends the entries again.
 //
-// That avoids a data race in raft v1.7.3 and v1.8.0 (RW08 in docs/internals/raft-workarounds.md):
+// That avoids a data race in raft v1.8.0 (RW08 in docs/internals/raft-workarounds.md):
 //
 //  1. The leader writes a configuration with a member's new address to its log.
 //  2. It then overwrites the member's address in memory (startStopReplication).
