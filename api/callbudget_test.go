@@ -16,7 +16,6 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/streampb"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -25,7 +24,7 @@ import (
 // A call stream carries many calls on one gRPC stream. If it is full, the next message waits, and must count against
 // the budget meanwhile. If the budget has no room for that message, the stream ends.
 func TestCallBudgetCountsQueuedRequests(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const megabyte, metric = 1_000_000, "leasenode_call_bytes"
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.callBudget = 96 << 20 })
 		gate := blockProposals(n.testNode)

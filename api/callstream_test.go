@@ -23,7 +23,6 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/streampb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -219,7 +218,7 @@ func await(t *testing.T, what string, from <-chan struct{}, n int) {
 // The node runs in virtual time, so deadlines are exact. Call 1 has its own timeout. Call 2 gets the default of 30 s,
 // and must end only on a cancellation with its own ID.
 func TestCallStreamHonorsTimeoutAndCancellation(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
 		gate := blockProposals(n.testNode)
 		_, n.public = n.client()
@@ -250,7 +249,7 @@ func TestCallStreamHonorsTimeoutAndCancellation(t *testing.T) {
 
 // Calls beyond the limit wait until replies are sent.
 func TestCallStreamLimitsConcurrentCalls(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const limit, more = 1000, 300
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
 		gate := blockProposals(n.testNode)
@@ -278,7 +277,7 @@ func TestCallStreamLimitsConcurrentCalls(t *testing.T) {
 
 // Replies count as unread until they are written or the client disconnects.
 func TestCallStreamCountsUnreadReplies(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const calls, value = 500, 4000
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
 			f.records = []lease.Record{{Key: "k", Owner: "o", Epoch: 1, Attributes: map[string]string{"a": strings.Repeat("x", value)}}}

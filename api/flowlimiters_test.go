@@ -22,7 +22,6 @@ import (
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -79,10 +78,10 @@ func parkOnSignal(ctx context.Context, park <-chan struct{}) (lease.Result, erro
 // that forward calls.
 func onBothPorts(t *testing.T, name string, budget uint64, test func(*testing.T, *tenants)) {
 	t.Run(name+"/direct", func(t *testing.T) {
-		bubble.Test(t, func(t *testing.T) { test(t, startTenants(t, budget)) })
+		synctest.Test(t, func(t *testing.T) { test(t, startTenants(t, budget)) })
 	})
 	t.Run(name+"/forwarded", func(t *testing.T) {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			n := startTenants(t, budget)
 			// Point new clients at a peer server. First wait until the API server has read n.listener.
 			synctest.Wait()
@@ -165,7 +164,7 @@ func TestPollHoldsSlotUntilParked(t *testing.T) {
 
 // Excess polls must wait on the follower, because the leader cannot pace what it reads from there.
 func TestForwardedPollHoldsFollowersSlotUntilParked(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		leader, follower := startPairInBubble(t)
 		park := make(chan struct{})
 		leader.locked(func() {
@@ -190,7 +189,7 @@ func TestForwardedPollHoldsFollowersSlotUntilParked(t *testing.T) {
 // A batch reserves memory for its response, from a budget that all flows share. That has room for 13 full batches, so
 // two flooding identities exhaust it. The small batch of a third identity must overtake their waiting batches.
 func TestBatchesDoNotQueueBehindOtherFlows(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		batch := func(size int) tenantCall {
 			return func(ctx context.Context, c leasepb.LeaseServiceClient) error {
 				return errOf(c.BatchRenew(ctx, &leasepb.BatchRenewRequest{Renewals: manyRenewals(size)}))
@@ -228,7 +227,7 @@ func TestFlowIsForwardedAndCannotBeForged(t *testing.T) {
 
 // An acquire of 4,000 bytes takes 32 of the 1,000 slots, so 31 fit.
 func TestLargeAcquiresTakeMoreSlots(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		large := func(ctx context.Context, c leasepb.LeaseServiceClient) error {
 			return errOf(c.Acquire(ctx, paddedAcquire(4000)))
 		}

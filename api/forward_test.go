@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -14,7 +15,6 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -209,7 +209,7 @@ func TestForwardWithoutResponseIsUnknown(t *testing.T) {
 		if effectOf(method) == wire.Reads {
 			want = lease.CodeUnavailable
 		}
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			leader, follower := startPairInBubble(t)
 			reached := hangCalls(leader)
 			ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)

@@ -17,7 +17,6 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -26,7 +25,7 @@ import (
 // The node has 1 MiB of memory for calls, and each watch counts as 16 KiB, so 64 watches would take all of it. The
 // flooder must be rejected before that. Another client can then still watch, and so can the flooder after closing one.
 func TestWatchesAreLimitedPerFlow(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.callBudget = 1 << 20 })
 		flooder, _ := n.client()
 		other, _ := n.client()

@@ -6,8 +6,6 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 const noLeader = ""
@@ -29,7 +27,7 @@ func (e *fakeElection) elect(id string) {
 // A follower sees n1 lead, a short election that n2 wins, and then a lasting outage. A view's tenure is the
 // context that cancels the calls forwarded to its leader.
 func TestCallsWaitForAnElectionButNotForAnOutage(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := &fakeElection{changed: make(chan struct{}, 1)}
 		e.elect(noLeader)
 		h := NewHealth(Config{ID: "n3", Backend: func() Backend { return Backend{Consensus: e} }, LeaderChanged: e.changed})

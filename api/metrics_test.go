@@ -11,7 +11,6 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/protocol"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -51,7 +50,7 @@ func latencySamples(t *testing.T, n *testNode, method string) uint64 {
 
 // A canceled call counts as canceled and has no latency sample. One that times out counts as unserved.
 func TestMetricsSeparateCancellationFromTimeout(t *testing.T) {
-	bubble.Test(t, testMetricsSeparateCancellationFromTimeout)
+	synctest.Test(t, testMetricsSeparateCancellationFromTimeout)
 }
 
 func testMetricsSeparateCancellationFromTimeout(t *testing.T) {

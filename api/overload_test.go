@@ -17,7 +17,6 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/streampb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -35,7 +34,7 @@ func TestRenewalBurstIsQueuedNotRejected(t *testing.T) {
 	if testing.Short() {
 		batches = 21
 	}
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const commit = 50 * time.Millisecond
 		began := time.Now()
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
@@ -69,7 +68,7 @@ func TestRenewalBurstIsQueuedNotRejected(t *testing.T) {
 //   - An acquire of 50 KiB counts as 116 KiB, and does not fit.
 //   - An acquire of 20 KiB counts as 56 KiB. That fits, but one that begins to wait for a key has a stricter limit.
 func TestCallBudgetRejectsAcquireWithRetryDelay(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		client, _ := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.callBudget = 128 << 10 }).client()
 		waiting := paddedAcquire(20 << 10)
 		waiting.WaitMs = 100
@@ -84,7 +83,7 @@ func TestCallBudgetRejectsAcquireWithRetryDelay(t *testing.T) {
 // A call stream runs at most 1,000 calls at once, and the first 1,000 here hang until they time out. Ten more have the
 // same timeout and wait behind them, so they must fail without being proposed.
 func TestCallStreamDropsCallsThatExpireInQueue(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
 			f.propose = func(ctx context.Context, _ []protocol.Mutation) ([]protocol.Outcome, error) {
 				<-ctx.Done()

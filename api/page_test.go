@@ -15,7 +15,6 @@ import (
 	"github.com/leasenode/leasenode/api/internal/watch"
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -38,7 +37,7 @@ func listWithoutReading(t *testing.T, conn *grpc.ClientConn, request *leasepb.Li
 // With many unread listings, the node builds only the pages that fit in the budget. An active reader
 // waits only until the stalled connections are evicted.
 func TestUnreadPagesStayWithinTheBudget(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const (
 			budget      = 8 << 20
 			connections = 20
@@ -89,7 +88,7 @@ func TestUnreadPagesStayWithinTheBudget(t *testing.T) {
 
 // A page stops counting when it is read, canceled or rejected, or its connection closes.
 func TestPagesReleaseTheirBudget(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
 			f.records = []lease.Record{{Key: "k", Owner: "o", Epoch: 1, Attributes: bulkyAttributes()}}
 		})

@@ -13,7 +13,6 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/leasenode/leasenode/api"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // openPort returns a port without servers, and a function that connects to it and sends first, one
@@ -33,7 +32,7 @@ func openPort(t *testing.T) (_ *api.Port, send func(first string) net.Conn) {
 }
 
 func TestPortRoutesByFirstBytes(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		port, send := openPort(t)
 		send("P") // too short to decide; it must not delay the others
 		for first, server := range map[string]net.Listener{"PRI * HTTP/2.0": port.GRPC(), "POST /v1/renew": port.HTTP(), "OPTIONS /": port.HTTP()} {
@@ -56,7 +55,7 @@ func TestPortRoutesByFirstBytes(t *testing.T) {
 // A connection that does not reveal its protocol is closed after 10 s, or as soon as it has sent 16 KiB.
 // Closing the port also closes those that no server has accepted.
 func TestPortClosesUndecidedConnections(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		port, send := openPort(t)
 		// The start of a TLS record of 16 KiB, with a ClientHello that announces 64 KiB.
 		const hugeHello = "\x16\x03\x01\x40\x00\x01\x00\xff\xff"
@@ -80,7 +79,7 @@ func TestPortClosesUndecidedConnections(t *testing.T) {
 // The client opens an HTTP/2 connection, and then ignores the server's pings, like a proxy whose host was lost.
 // The server must close the connection, or that proxy's clients would stay in wait queues.
 func TestGatewayClosesSilentHTTP2Connections(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n, _ := startPairInBubble(t)
 		server, listener := &http.Server{}, bufconn.Listen(1<<10)
 		n.gateway.Configure(server)

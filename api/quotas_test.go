@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -12,7 +13,6 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -28,7 +28,7 @@ func TestQuotaDebt(t *testing.T) {
 		"unchanged": {},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				n := startWithTokens(t)
 				n.locked(func() {
 					n.records = []lease.Record{
@@ -85,7 +85,7 @@ func TestQuotaDebt(t *testing.T) {
 }
 
 func TestRejectedCallsCountAsLoad(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n := startWithTokens(t)
 		client, _ := n.client()
 		ctx := metadata.AppendToOutgoingContext(t.Context(), "authorization", "Bearer bob")

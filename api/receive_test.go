@@ -23,7 +23,6 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -142,7 +141,7 @@ func messageHeader(size uint32) []byte { return binary.BigEndian.AppendUint32([]
 
 // Each method is called with headers only. The node must reject the token without waiting for the request.
 func TestDenialPrecedesTheBody(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n := startWithTokens(t)
 		services := n.server.GetServiceInfo()
 		delete(services, healthpb.Health_ServiceDesc.ServiceName)
@@ -259,7 +258,7 @@ func TestUnfinishedRequestsAreLimited(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				n := startWithTokens(t)
 				c := dialFrames(n, test.token)
 				c.send(test.admitted+1, test.method, test.data)
@@ -276,7 +275,7 @@ func TestUnfinishedRequestsAreLimited(t *testing.T) {
 
 // A renewal announces 1 MiB and never sends it. The test waits 31.5 s, just beyond the default timeout.
 func TestUnfinishedRequestTimesOut(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n := startWithTokens(t)
 		c := dialFrames(n, "bob")
 		defer c.Close()

@@ -22,7 +22,6 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/streampb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
@@ -201,7 +200,7 @@ func TestUnreadBatchesUseBoundedMemory(t *testing.T) {
 // A client's unread responses fill the response budget, so its next batch waits. The batch proceeds if the client reads
 // a response, and is rejected without effect if the client stops reading. Other clients never wait.
 func TestBatchWaitsOnlyForItsOwnClient(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
 			f.propose = grantLarge
 			f.responseBudget = 10 << 20 // enough for two responses
@@ -270,7 +269,7 @@ func TestBatchWaitsOnlyForItsOwnClient(t *testing.T) {
 // A client sends more batches than the call budget allows, and reads no response. Its waiting batches must leave enough
 // of the call budget for the renewals of another client.
 func TestQueuedBatchesDoNotBlockOthers(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
 			f.propose = grantLarge
 			f.responseBudget = 10 << 20
@@ -302,7 +301,7 @@ func TestQueuedBatchesDoNotBlockOthers(t *testing.T) {
 
 // A client requests more pages than the call budget allows, and reads none. Another client must still be able to renew.
 func TestQueuedListingsDoNotBlockOthers(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
 			f.callBudget = 4 << 20
 			for i := range 100 {
@@ -329,7 +328,7 @@ func TestQueuedListingsDoNotBlockOthers(t *testing.T) {
 // completes, the next must start, even though the response is unread. The test holds each batch until it sends on
 // gate.unblock.
 func TestBatchesWaitForResponseCapacity(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) { f.responseBudget = 10 << 20 })
 		gate := blockProposals(n.testNode)
 		for range 5 {
@@ -372,7 +371,7 @@ func TestUnreadSmallResponsesStayWithinTheBudget(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				const budget, connections = 4 << 20, 6
 				n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
 					f.responseBudget = budget

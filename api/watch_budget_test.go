@@ -16,7 +16,6 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -89,7 +88,7 @@ func TestUnreadWatchesStayWithinTheBudget(t *testing.T) {
 // unreadWatches applies an entry every 100 ms, while three watches read everything. It adds connections with perConn
 // watches each, which read nothing. One message is a tenth of the budget.
 func unreadWatches(t *testing.T, connections, perConn int) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const budget = 1 << 20
 		entries := testsize.Pick(60, 40)
 		n := startWithSendBudget(t, budget)
@@ -192,7 +191,7 @@ func TestWatchMessageCountsUntilReadOrClosed(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
 				client, conn := n.client()
 				stream, cancel := n.startWatch(client, &leasepb.WatchRequest{})
@@ -225,7 +224,7 @@ func TestWatchMessageCountsUntilReadOrClosed(t *testing.T) {
 // node closes that connection after a second, so that sameConn can resume elsewhere. The watch otherConn, on another
 // connection, is unaffected.
 func TestWatchBudgetIsLimitedPerConnection(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const budget = 8 << 20
 		n := startWithSendBudget(t, budget)
 		client, _ := n.client()
@@ -261,7 +260,7 @@ func TestWatchBudgetIsLimitedPerConnection(t *testing.T) {
 // Large messages may use only 7/8 of the budget. Twenty unread watches of "k/" fill that part. The watches of the key
 // "small" must still get their event without delay.
 func TestWatchSmallMessagesBypassLargeOnes(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const budget = 1 << 20
 		n := startWithSendBudget(t, budget)
 		var small []watchStream
@@ -292,7 +291,7 @@ func TestWatchSmallMessagesBypassLargeOnes(t *testing.T) {
 // A watch with Sync begins with a listing of all records. Many clients leave theirs unread, which must not keep another
 // client from reading its own.
 func TestUnreadListingsStayWithinTheBudget(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const budget, connections, records = 1 << 20, 10, 3000
 		perConn := testsize.Pick(20, 8)
 		n := startWithSendBudget(t, budget)
@@ -330,7 +329,7 @@ func TestUnreadListingsStayWithinTheBudget(t *testing.T) {
 // A listing needs all events since its first page. The client reads that page and pauses, while 6,000 events overflow
 // an event log of 5,000. The listing must fail early, instead of first sending all 5,000 records.
 func TestWatchListingFailsAfterCompaction(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{Events: 5000}, watch.Options{}, func(*fakeNode) {})
 		var changes []eventlog.RecordChange
 		for i := range 5000 {
@@ -360,7 +359,7 @@ func TestWatchListingFailsAfterCompaction(t *testing.T) {
 
 // Twenty watches block while they build their first message. The node builds 16 at a time, so 4 must wait.
 func TestWatchEncodingIsLimited(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		building := make(chan struct{}, 20)
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
 			f.afterList = func() { building <- struct{}{}; <-t.Context().Done() }

@@ -20,7 +20,6 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -35,7 +34,7 @@ import (
 func TestWatchEndsWithoutALeader(t *testing.T) {
 	for offset := time.Duration(0); offset < 4*time.Second; offset += 700 * time.Millisecond {
 		t.Run(offset.String(), func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
 				client, _ := n.client()
 				stream, _ := n.startWatch(client, &leasepb.WatchRequest{})
@@ -101,7 +100,7 @@ func TestWatchEndsWithoutALeader(t *testing.T) {
 
 // A node without a leader or new events must not appear healthy to a resuming client.
 func TestWatchResumedWithoutLeaderSendsNothing(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(*fakeNode) {})
 		n.applyEntry(grantChange("k", nil))
 		synctest.Wait()
@@ -124,7 +123,7 @@ func TestWatchResumedWithoutLeaderSendsNothing(t *testing.T) {
 }
 
 func TestWatchEndsWhenItsPermissionIsRevoked(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		policy, err := access.Parse(fmt.Appendf(nil, `
 tokens: [{identity: worker, sha256: %x}]
 rules: [{identities: [worker], permissions: [read], keys: [k]}]`, sha256.Sum256([]byte("secret"))))
@@ -169,7 +168,7 @@ func (l slowLeader) Invoke(ctx context.Context, _ string, _, reply any, _ ...grp
 // first one's query is open. One is canceled, and must end immediately. The other two must share one new query, so two
 // responses are enough for all.
 func TestWatchCanBeCanceledDuringLeaderQuery(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		results := make(chan uint64)
 		n := startInBubble(t, eventlog.Limits{}, watch.Options{}, func(f *fakeNode) {
 			f.id = "n2"
@@ -207,7 +206,7 @@ func TestWatchCanBeCanceledDuringLeaderQuery(t *testing.T) {
 // that, the client needs an earlier position from which to resume. So the first message must be position 1 alone, even
 // if entry 2 is applied just as the watch starts.
 func TestWatchSendsPositionBeforeEvents(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const events = 25_000
 		var changes []eventlog.RecordChange
 		for i := range events {

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -23,7 +24,6 @@ import (
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
@@ -155,7 +155,7 @@ func drain(stream watchStream) (last lease.Position, err error) {
 func position(index uint64) lease.Position { return lease.Position{ClusterID: "c-1", Index: index} }
 
 func TestWatchSendsPositionAtStartAndWhenIdle(t *testing.T) {
-	bubble.Test(t, testWatchSendsPositionAtStartAndWhenIdle)
+	synctest.Test(t, testWatchSendsPositionAtStartAndWhenIdle)
 }
 
 func testWatchSendsPositionAtStartAndWhenIdle(t *testing.T) {

@@ -13,7 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -48,7 +47,7 @@ type harness struct {
 // while the test is blocked.
 func withHarness(t *testing.T, test func(t *testing.T, w *harness)) {
 	t.Helper()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		w := &harness{t: t, clock: leasetest.NewManualClock(time.Now())}
 		w.memory = leasetest.NewMemory(w.clock)
 		w.faulty = leasetest.NewFaulty(w.memory)
@@ -59,7 +58,7 @@ func withHarness(t *testing.T, test func(t *testing.T, w *harness)) {
 // withLiveHarness runs test with clocks that follow the bubble's virtual time.
 func withLiveHarness(t *testing.T, test func(t *testing.T, w *harness)) {
 	t.Helper()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		w := &harness{t: t}
 		w.memory = leasetest.NewMemory(lease.NewSystemClock())
 		w.faulty = leasetest.NewFaulty(w.memory)

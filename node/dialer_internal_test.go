@@ -7,11 +7,10 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 type dialedConn struct {
@@ -27,7 +26,7 @@ func (c dialedConn) RemoteAddr() net.Addr {
 // does not respond promptly, and wait for DNS after all if that address refuses the connection. The steps share one
 // dialer, so each starts with the address that the previous one has reached.
 func TestPeerDialerFallsBackOnlyWhileDNSIsDown(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var d peerDialer
 		for _, step := range []struct {
 			name    string
@@ -79,7 +78,7 @@ func TestPeerDialerFollowsSlowDNS(t *testing.T) {
 		"DNS down":     {err: &net.DNSError{IsTimeout: true}, want: remembered},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				d := newPeerDialer()
 				d.last.Store("n1:1", remembered)
 				d.lookup = func(ctx context.Context, _ string) ([]string, error) {

@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -17,7 +18,6 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/internal/base/connlimit"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -148,7 +148,7 @@ func TestServerThatHasEndedGetsNoConnection(t *testing.T) {
 // An exchange depends on the key of its request, and on one that its response creates. Here one of them may no longer
 // respond, but its context has not ended, as before the timer of a fence fires.
 func TestExchangeChecksEachOfItsKeys(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		clock := lease.NewSystemClock()
 		config := ondemand.Config[tenant]{Service: "s", Address: "a", Holder: holder.Config{Clock: clock}}
 		replica, err := ondemand.New(leasetest.NewMemory(clock), config)

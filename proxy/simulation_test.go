@@ -15,6 +15,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -23,7 +24,6 @@ import (
 	"golang.org/x/net/netutil"
 
 	"github.com/leasenode/leasenode/internal/base/wakeup"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/internal/test/pipenet"
 	"github.com/leasenode/leasenode/lease"
@@ -85,7 +85,7 @@ type service struct {
 
 // simulate runs test on the fake clock, with a service that has no replicas yet.
 func simulate(t *testing.T, test func(*service)) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := &service{
 			T:      t,
 			clock:  lease.NewSystemClock(),

@@ -7,11 +7,10 @@ import (
 	"os"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // scriptedConn fails its read with err, at the deadline if that is the error.
@@ -65,7 +64,7 @@ func TestSurvivalCheckCutsOnlyForADeadServer(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				left, open := tt.attempts, 0
 				u := newUpstream(func(ctx context.Context, _, _ string) (net.Conn, error) {
 					next := left[0]

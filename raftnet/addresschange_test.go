@@ -8,7 +8,6 @@ import (
 	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/assert"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/raftnet"
 )
 
@@ -16,7 +15,7 @@ import (
 // response would be a data race in raft (RW08), so it must be dropped. With two nodes, the commit index shows whether
 // it was: the entry that the response acknowledges must stay uncommitted until the new address responds.
 func TestResponseFromOldAddressIsDropped(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := openCluster(t, 2)
 		defer c.close()
 		leader := c.leader()

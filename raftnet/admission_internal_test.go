@@ -4,12 +4,12 @@ import (
 	"context"
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/protocol"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -60,7 +60,7 @@ func TestLoadIgnoresOnePause(t *testing.T) {
 
 // The leader is late and saturated at either rate. Rejected callers may only add a small part to that rate.
 func TestRetrySpacingFollowsTheMeasuredCapacity(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		for _, perSecond := range []float64{100, 10_000} {
 			m := newLoadMeter(DefaultLimits())
 			m.average = loadAverage{updated: time.Now(), load: m.limit, requests: perSecond * loadWindow.Seconds()}
@@ -74,7 +74,7 @@ func TestRetrySpacingFollowsTheMeasuredCapacity(t *testing.T) {
 // Rejected callers are told to retry 500 µs apart, so the last of 20,000 waits 10 s. The delay is at least a second,
 // and at most maxRetryAfter.
 func TestRetryDelaysGrowWithTheRejectedCallers(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var s retrySchedule
 		for callers, want := range map[int]time.Duration{
 			100:     time.Second,

@@ -5,13 +5,13 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/raftnet"
 )
 
@@ -36,7 +36,7 @@ func TestReplicationResumesImmediatelyAfterOutage(t *testing.T) {
 	for _, fault := range []string{"partitioned", "needs a snapshot", "full disk"} {
 		for _, outage := range []time.Duration{14 * time.Second, 25 * time.Second} {
 			t.Run(fault+" for "+outage.String(), func(t *testing.T) {
-				bubble.Test(t, func(t *testing.T) { writeAfterOutage(t, fault, outage) })
+				synctest.Test(t, func(t *testing.T) { writeAfterOutage(t, fault, outage) })
 			})
 		}
 	}
@@ -87,7 +87,7 @@ func writeAfterOutage(t *testing.T, fault string, outage time.Duration) {
 // A follower has begun an election while partitioned. It ignores the leader from then on, and
 // loses each pre-vote, until the leader learns of its term.
 func TestReplicationResumesToFollowerInLaterTerm(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := openCluster(t, 3)
 		defer c.close()
 		leader := c.leader()

@@ -3,11 +3,11 @@ package raftnet
 import (
 	"math/rand/v2"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -15,7 +15,7 @@ import (
 // count each gap exactly, but only a tick of a pause, and never more than its source has counted.
 func TestClusterClockFollowsItsSourceAtEveryScale(t *testing.T) {
 	for _, tick := range []time.Duration{time.Millisecond, time.Second, 1000 * time.Hour} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			random := rand.New(rand.NewPCG(uint64(tick), 0))
 			source := &slowableClock{}
 			running := newRunningClock(source, tick)

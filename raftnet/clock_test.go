@@ -3,11 +3,11 @@ package raftnet_test
 import (
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
 )
@@ -27,7 +27,7 @@ func (c *pausingClock) Monotonic() time.Duration {
 // The leader is paused for 15 s, in which nobody can renew. That time must not count against a lease of 10 s, which
 // therefore expires only after the pause.
 func TestClusterClockOmitsAPauseOfTheLeader(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const ttl, pause = 10 * time.Second, 15 * time.Second
 		clock := &pausingClock{Clock: lease.NewSystemClock()}
 		c := openClusterWith(t, 3, func(config *raftnet.Config) { config.Clock = clock })
@@ -50,7 +50,7 @@ func TestClusterClockOmitsAPauseOfTheLeader(t *testing.T) {
 
 // A leader that merely appends no entries is not paused, so its reading of the cluster clock must keep advancing.
 func TestClusterClockRunsWhileIdleOrUnableToCommit(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := openCluster(t, 1)
 		defer c.close()
 		l := c.leader()

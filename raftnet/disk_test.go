@@ -16,7 +16,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
@@ -31,7 +30,7 @@ type diskCluster struct {
 // withDisks runs test in virtual time. change, if not nil, adjusts the configuration of each node. A node's disk is
 // full while its flag in c.full is set.
 func withDisks(t *testing.T, change func(*raftnet.Config), test func(*testing.T, diskCluster)) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := diskCluster{full: map[raft.ServerID]*atomic.Bool{}}
 		c.cluster = openClusterWith(t, 3, func(cfg *raftnet.Config) {
 			stores, full := openStores(t)
@@ -228,7 +227,7 @@ func TestMemberChangeAtDeposedLeaderCanBeRetried(t *testing.T) {
 // most 120. The test pads the file to each size, and counts the checks in 120 intervals.
 func TestIntegrityChecksArePacedByFileSize(t *testing.T) {
 	const interval, intervals = 10 * time.Millisecond, 120
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		state, err := fsm.Open(fsm.Config{Dir: dir})
 		require.NoError(t, err)

@@ -11,7 +11,6 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/raftnet"
 )
 
@@ -109,7 +108,7 @@ func (m muteTransport) RequestVote(
 // repeated with several disk latencies.
 func TestFailoverSurvivesVoterThatKeepsCampaigning(t *testing.T) {
 	for _, write := range []time.Duration{2 * time.Millisecond, 30 * time.Millisecond, 50 * time.Millisecond} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			muted := map[raft.ServerID]*atomic.Bool{"n0": {}, "n1": {}, "n2": {}}
 			c := openClusterWith(t, 3, func(c *raftnet.Config) {
 				c.Transport = muteTransport{c.Transport, muted[raft.ServerID(c.ID)]}

@@ -3,12 +3,11 @@ package raftnet_test
 import (
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/require"
-
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // These tests cover the failure detector, which replaces a failed leader long before raft's own election timeout. Each
@@ -59,7 +58,7 @@ func (m *member) events(event string) int {
 // cluster clock every second.
 func withIdleCluster(t *testing.T, n int, test func(t *testing.T, c *cluster, l *member, followers []*member)) {
 	t.Helper()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := openCluster(t, n)
 		defer c.close()
 		defer c.heal()
@@ -126,7 +125,7 @@ func TestFailedLeaderIsReplacedInOneTerm(t *testing.T) {
 
 func TestFirstLeaderIsElectedWithoutWaitingForTimeout(t *testing.T) {
 	for _, n := range []int{1, 3, 5} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			c := openCluster(t, n)
 			defer c.close()
 			c.awaitFailover(nil, afterExit)

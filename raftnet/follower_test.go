@@ -18,7 +18,6 @@ import (
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/raftnet"
 )
@@ -35,7 +34,7 @@ type follower struct {
 // withFollower runs test in virtual time against the node n0. The other two members do not exist: f.leader sends
 // requests in the name of n1. An election timeout of an hour keeps raft from campaigning meanwhile.
 func withFollower(t *testing.T, test func(t *testing.T, f *follower)) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		f := &follower{t: t, failures: make(chan error, 1)}
 		f.stores, _ = openStores(t)
 		c := &cluster{t: t, net: newNetwork(), change: func(cfg *raftnet.Config) {

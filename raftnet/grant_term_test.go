@@ -8,7 +8,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
 )
@@ -31,7 +30,7 @@ func (c *stallingClock) Wall() time.Time {
 // If a client has stopped waiting by the time it is granted a key, the leader queues a release of that grant. In a
 // later term, the leader must drop that release, because the client may have received the grant from another leader.
 func TestAbandonedGrantIsNotReleasedInLaterTerm(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		clock := &stallingClock{Clock: lease.NewSystemClock(), resume: make(chan struct{})}
 		c := openClusterWith(t, 3, func(config *raftnet.Config) { config.Clock = clock })
 		defer c.close()

@@ -12,7 +12,6 @@ import (
 	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
 )
@@ -52,7 +51,7 @@ func (t transferGateTransport) TimeoutNow(
 // Close does not wait for the callers of ChangeMember, so it can return while their transfer is still under way. When
 // that transfer continues, it must fail without sending anything.
 func TestTransferSendsNothingAfterClose(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		gate := &transferGate{paused: make(chan struct{}), resume: make(chan struct{})}
 		c := openClusterWith(t, 3, func(config *raftnet.Config) {
 			config.Transport = transferGateTransport{config.Transport, gate}
@@ -80,7 +79,7 @@ func TestTransferSendsNothingAfterClose(t *testing.T) {
 // transfers can overlap, because Close starts its own. Here the first is paused at the gate while the second fails. An
 // acquire must stay out of the log even then.
 func TestProposerStaysPausedUntilLastTransferEnds(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		gate := &transferGate{paused: make(chan struct{}), resume: make(chan struct{})}
 		c := openClusterWith(t, 3, func(config *raftnet.Config) {
 			config.Transport = transferGateTransport{config.Transport, gate}

@@ -13,7 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/peer"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
 )
@@ -43,7 +42,7 @@ func (l lateTimeoutNow) TimeoutNow(id raft.ServerID, target raft.ServerAddress, 
 func TestLeadershipTransferTimeoutHasUnknownOutcome(t *testing.T) {
 	for name, result := range map[string]error{"acknowledged": nil, "response lost": errPartitioned} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				deliver := make(chan func() error, 1)
 				c := openClusterWith(t, 3, func(cfg *raftnet.Config) {
 					cfg.Transport = lateTimeoutNow{Transport: cfg.Transport, result: result, deliver: deliver}
@@ -116,7 +115,7 @@ func TestPartialReplacementHasUnknownOutcome(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				directory := &joining{}
 				c := openClusterWith(t, 3, func(cfg *raftnet.Config) { cfg.Members = directory })
 				defer c.close()
@@ -250,7 +249,7 @@ func TestMemberChangeIsNotDoneWhileItsOppositeCommits(t *testing.T) {
 
 // A new voter would raise the quorum, in which a lost voter still counts.
 func TestMemberAddIsRejectedWhileAVoterIsDown(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		directory := &joining{reach: func() error { return nil }}
 		c := openClusterWith(t, 5, func(cfg *raftnet.Config) { cfg.Members = directory })
 		defer c.close()

@@ -13,7 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/base/failback"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
@@ -31,7 +30,7 @@ type preferenceCluster struct {
 // withPriorities runs a test on a cluster with one member for each priority. The first member has just become the leader.
 func withPriorities(t *testing.T, priorities []int, test func(t *testing.T, c *preferenceCluster)) {
 	t.Helper()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := &preferenceCluster{}
 		c.cluster = openClusterWith(t, len(priorities), func(config *raftnet.Config) {
 			config.Priority = priorities[config.ID[1]-'0']
@@ -208,7 +207,7 @@ func TestPreferredLeaderSucceedsALeaderThatStops(t *testing.T) {
 
 // A leader that stops during a handover must not ask a second voter to campaign.
 func TestPreferredLeaderHandoverPrecedesClose(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		gate := &transferGate{paused: make(chan struct{}), resume: make(chan struct{})}
 		c := openClusterWith(t, 3, func(config *raftnet.Config) {
 			config.Transport = transferGateTransport{config.Transport, gate}

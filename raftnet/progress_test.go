@@ -9,7 +9,6 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/raftnet"
 )
 
@@ -115,7 +114,7 @@ func TestStallThresholdBacksOffWhenEveryLeaderIsSlow(t *testing.T) {
 // Three of five nodes have full disks, so no leader could commit. An acquire fails, and succeeds at the same leader
 // once the disks have space again.
 func TestQuorumOfFullDisksCausesNoElection(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		logs := map[raft.ServerID]*fullLog{}
 		c := openClusterWith(t, 5, func(cfg *raftnet.Config) {
 			log := &fullLog{LogStore: cfg.Stores.Logs}
@@ -163,7 +162,7 @@ func TestTickFollowsAWriteWithinItsInterval(t *testing.T) {
 // after a snapshot. Both are configured as 1 byte here, but they rise with the size of the newest snapshot, which the
 // test reports as that of 100 entries. So of 150 entries, almost 100 must precede the snapshot, and stay in the log.
 func TestLogLimitsFollowTheSnapshotSize(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const entries, entryBytes = 100, 4000
 		var stores raftnet.Stores
 		c := openClusterWith(t, 1, func(cfg *raftnet.Config) {
@@ -191,7 +190,7 @@ func TestLogLimitsFollowTheSnapshotSize(t *testing.T) {
 // A follower's disk hangs, so it falls 60 entries behind. To let it catch up, the leader keeps 40 entries after a
 // snapshot, instead of the usual 10. Once the follower has died, the next snapshot leaves only 10.
 func TestLogTailIsLongerWhileAFollowerCatchesUp(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := openClusterWith(t, 3, func(cfg *raftnet.Config) { cfg.Tuning.TrailingBytes = 10 * 600 }) // 10 entries
 		defer c.close()
 		l := c.leader()

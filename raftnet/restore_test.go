@@ -3,10 +3,10 @@ package raftnet_test
 import (
 	"errors"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/leasenode/leasenode/fsm"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -14,7 +14,7 @@ import (
 // from the end of the restore. A cluster without leases does not advance its state machine's clock, so the test leaves
 // it idle before each step, and checks that the idle time does not count toward the hold-off.
 func TestHoldOffStartsWhenTheRestoreEnds(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const holdOff = time.Minute
 		c := openCluster(t, 1)
 		defer c.close()

@@ -6,13 +6,13 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/protocol"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
 )
@@ -27,7 +27,7 @@ import (
 // acquired again halfway through. "floor" has had a forget, which declares that the key's data was erased. Its record
 // must keep that declaration, so it is never retired. Neither is "permanent".
 func TestIdleKeysAreRetired(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := openCluster(t, 1) // with more nodes, an hour of heartbeats would be slow to simulate
 		defer c.close()
 		l := c.leader()
@@ -68,7 +68,7 @@ type orderFunc func(id int, ttl time.Duration) protocol.Mutation
 func withKeyLimit(t *testing.T, limit uint64, test func(t *testing.T, l *member, order orderFunc)) {
 	for name, quota := range map[string]*protocol.PrefixQuota{"max-keys": nil, "quota": {Prefix: "orders/", Keys: limit}} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				// Idle keys that sort before and after the quota's prefix. They must survive.
 				var outside []string
 				c := openClusterWith(t, 1, func(c *raftnet.Config) {

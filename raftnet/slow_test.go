@@ -6,12 +6,12 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/raftnet"
 )
 
@@ -79,7 +79,7 @@ func TestUniformSlownessCausesNoElection(t *testing.T) {
 // The detector gives a slow election time to finish. Raft's own timeouts are too long to interfere here.
 func TestSlowElectionTakesOneTerm(t *testing.T) {
 	forEachSlowness(t, func(t *testing.T, slow func(*cluster, time.Duration), d time.Duration) {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			c := openClusterWith(t, 3, func(cfg *raftnet.Config) { cfg.Tuning.ElectionTimeout = time.Minute })
 			defer c.close()
 			defer c.heal()

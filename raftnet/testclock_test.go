@@ -12,7 +12,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/protocol"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
 )
@@ -20,7 +19,7 @@ import (
 // withTestClock runs test on three nodes whose cluster clock only [cluster.advance] moves.
 func withTestClock(t *testing.T, test func(t *testing.T, c *cluster)) {
 	t.Helper()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := openClusterWith(t, 3, func(config *raftnet.Config) { config.TestClock = true })
 		defer c.close()
 		test(t, c)
@@ -148,7 +147,7 @@ func TestWaitsFollowTheTestClock(t *testing.T) {
 }
 
 func TestAdvanceClockRequiresTestClock(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := openCluster(t, 1)
 		defer c.close()
 		l := c.leader()

@@ -8,13 +8,13 @@ import (
 	"os/exec"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/protocol"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/mutants"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
@@ -47,7 +47,7 @@ func TestUnsupportedOperationIsRejected(t *testing.T) {
 // A new leader first commits an "opening" entry, which carries the settings. Here those are of a newer version, so the
 // entry could not be decoded. The node must win its election (Elected), but never begin to serve (IsLeader).
 func TestUndecodableEntryIsNotProposed(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := openClusterWith(t, 1, func(cfg *raftnet.Config) { cfg.Settings.EntryVersion = fsm.EntryVersion + 1 })
 		defer c.close()
 		time.Sleep(5 * time.Second)

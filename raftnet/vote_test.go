@@ -2,11 +2,11 @@ package raftnet_test
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/raftnet"
 )
 
@@ -14,7 +14,7 @@ import (
 // if the candidate's log is ahead of its own, and it still casts only one vote in a term. All requests below are for
 // the same term.
 func TestVotesForUnknownCandidates(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := openCluster(t, 1)
 		defer c.close()
 		voter := c.leader()
@@ -59,7 +59,7 @@ func TestVotesForUnknownCandidates(t *testing.T) {
 // Every node is told that entry 2 is committed, but none has it, as if their disks were restored from old copies. Raft
 // would elect one of them, so they must not campaign.
 func TestNodeThatLacksCommittedEntriesIsNotElected(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := openClusterWith(t, 3, func(cfg *raftnet.Config) { cfg.Committed = func() uint64 { return 2 } })
 		defer c.close()
 		time.Sleep(time.Minute)

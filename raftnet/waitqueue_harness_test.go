@@ -12,7 +12,6 @@ import (
 
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/query"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -109,7 +108,7 @@ func (m *member) history(t *testing.T) []string {
 // is the leader.
 func withHeldKey(t *testing.T, n int, test func(t *testing.T, c *cluster, l *member)) {
 	t.Helper()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := openCluster(t, n)
 		defer c.close()
 		l := c.leader()

@@ -16,7 +16,6 @@ import (
 
 	"github.com/leasenode/leasenode/internal/base/flow"
 	"github.com/leasenode/leasenode/internal/protocol"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -266,7 +265,7 @@ func TestWaitQueuesEndWithTheLeadership(t *testing.T) {
 }
 
 func TestStoppingEndsWaits(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := openCluster(t, 1)
 		l := c.leader()
 		l.mustDo(t, acquire("k", "holder", heldTTL))
@@ -333,7 +332,7 @@ func TestTooManyWaiters(t *testing.T) {
 // One small batch releases 300 keys, each of which has a waiter with 4 kB of attributes. The waiters' acquires add 1.2
 // MB, which the leader must spread over several entries.
 func TestEntryWithWaitersIsNotTooLarge(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := openCluster(t, 1)
 		defer c.close()
 		l := c.leader()

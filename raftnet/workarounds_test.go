@@ -12,13 +12,12 @@ import (
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
 )
 
 func TestStaleConfigurationIndexIsRetryable(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := openCluster(t, 1)
 		defer c.close()
 		const wrongIndex, noTimeout = 99, 0
@@ -41,7 +40,7 @@ func (l blockingLogger) Info(string, ...any) { <-l.resume }
 // The leader steps down and is reelected while its leadership loop is blocked. The loop never sees it as a
 // follower, and must still open the new term.
 func TestTermIsOpenedAfterMissedStepDown(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		resume := make(chan struct{})
 		c := openClusterWith(t, 1, func(cfg *raftnet.Config) { cfg.Logger = blockingLogger{cfg.Logger, resume} })
 		defer c.close()

@@ -12,13 +12,12 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/randomtest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
-// storeWithHeldKey returns a store in which "first" holds "k" for 10 s, which pass in virtual time inside bubble.Test.
+// storeWithHeldKey returns a store in which "first" holds "k" for 10 s, which pass in virtual time inside synctest.Test.
 // FailNext queues a fault for one call, and FailAll sets one for the calls after those. LoseResponse and DelayAfter
 // both apply the call first, and then lose or delay its response.
 func storeWithHeldKey(t *testing.T) *leasetest.Faulty {
@@ -31,7 +30,7 @@ func storeWithHeldKey(t *testing.T) *leasetest.Faulty {
 }
 
 func TestAcquireWaitsUntilKeyIsFree(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		store := storeWithHeldKey(t)
 		start := time.Now()
 		got := invocation{cluster: fakeCluster{Store: store}}.run("acquire", "k", "--owner", "second", "--wait", "30s")
@@ -45,7 +44,7 @@ func TestAcquireWaitsUntilKeyIsFree(t *testing.T) {
 }
 
 func TestAcquireWaitTimesOut(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
 		got := invocation{cluster: fakeCluster{Store: storeWithHeldKey(t)}}.run("acquire", "k", "--owner", "second", "--wait", "3s")
 		assert.Equal(t, exitHeld, got.code, "exit code")
@@ -63,7 +62,7 @@ func TestAcquireDoesNotWaitByDefault(t *testing.T) {
 // A wait continues while there is no leader, and a retry after a lost response reuses the request
 // ID.
 func TestAcquireWaitsThroughOutage(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		store := storeWithHeldKey(t)
 		store.FailNext(leasetest.Acquire, leasetest.Fault{Err: lease.ErrUnavailable})
 		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
@@ -79,7 +78,7 @@ func TestAcquireWaitsThroughOutage(t *testing.T) {
 // ID, and gets epoch 2. It cannot replace an ID that the user chose, so in that case it reports the loss.
 func TestAcquireWaitsAfterLostGrantExpires(t *testing.T) {
 	checkIDs := randomtest.Predict(t)
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		store := leasetest.NewFaulty(leasetest.NewMemory(lease.NewSystemClock()))
 		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
 		recorder := &randomtest.Recorder{Store: store}
@@ -118,7 +117,7 @@ func TestUnknownOutcomeReportsRequestID(t *testing.T) {
 
 // An acquire that may have been granted is not reported as "not applied" when later attempts fail.
 func TestUnknownOutcomeSurvivesOutage(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		store := storeWithHeldKey(t)
 		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
 		store.FailAll(leasetest.Acquire, leasetest.Fault{Err: lease.ErrUnavailable})
@@ -130,7 +129,7 @@ func TestUnknownOutcomeSurvivesOutage(t *testing.T) {
 }
 
 func TestUnknownOutcomeSurvivesRejection(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		store := storeWithHeldKey(t)
 		store.FailNext(leasetest.Acquire, leasetest.Fault{LoseResponse: true})
 		store.FailAll(leasetest.Acquire, leasetest.Fault{Err: &lease.ExhaustedError{Resource: "calls", Limit: 1}})
@@ -183,7 +182,7 @@ func TestInterrupt(t *testing.T) {
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				store := storeWithHeldKey(t)
 				store.FailAll(leasetest.Release, c.fault)
 				store.FailAll(leasetest.Acquire, c.fault)
@@ -202,7 +201,7 @@ func TestInterrupt(t *testing.T) {
 }
 
 func TestTimeoutReportsUnknownOutcome(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		store := storeWithHeldKey(t)
 		store.FailAll(leasetest.Renew, leasetest.Fault{DelayAfter: time.Hour})
 		start := time.Now()
@@ -214,7 +213,7 @@ func TestTimeoutReportsUnknownOutcome(t *testing.T) {
 
 // TestReleaseTo checks that a key goes to the named waiter, and to no other.
 func TestReleaseTo(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		i := invocation{cluster: fakeCluster{Store: storeWithHeldKey(t)}}
 		release := []string{"release", "k", "--owner", "first", "--epoch", "1", "--owner-has-stopped", "--to", "third"}
 		assert.Equal(t, outcome{

@@ -6,12 +6,12 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -67,7 +67,7 @@ func TestBenchMeasuresEachOperation(t *testing.T) {
 
 // Two clients send reads of 10 ms for a second, so 200 succeed. One more fails at once.
 func TestBenchTimesAndCountsErrors(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		store := leasetest.NewFaulty(leasetest.NewMemory(lease.NewSystemClock()))
 		store.FailAll(leasetest.Get, leasetest.Fault{DelayBefore: 10 * time.Millisecond})
 		store.FailNext(leasetest.Get, leasetest.Fault{Err: lease.ErrUnavailable})
@@ -90,7 +90,7 @@ func TestBenchFails(t *testing.T) {
 
 // Reads take 30 ms, and the interrupt comes at 100 ms. Three have finished, and the fourth is not an error.
 func TestBenchInterrupted(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		store := leasetest.NewFaulty(leasetest.NewMemory(lease.NewSystemClock()))
 		store.FailAll(leasetest.Get, leasetest.Fault{DelayBefore: 30 * time.Millisecond})
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)

@@ -3,11 +3,11 @@ package main
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -29,7 +29,7 @@ func (r rateLimitedListing) List(_ context.Context, req lease.ListRequest) (leas
 }
 
 func TestListingWaitsForRateQuotaUntilTimeout(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		for refill, want := range map[time.Duration]int{2 * time.Second: exitOK, time.Hour: exitFailed} {
 			cluster := rateLimitedListing{refilledAt: time.Now().Add(refill)}
 			got := invocation{cluster: cluster}.run("retire", "--prefix", "jobs/", "--timeout", "5s")

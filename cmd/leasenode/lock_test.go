@@ -5,6 +5,7 @@ import (
 	"context"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -12,7 +13,6 @@ import (
 
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/supervisor"
 	"github.com/leasenode/leasenode/holder"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
@@ -20,7 +20,7 @@ import (
 )
 
 // These tests cover "leasenode lock" without running a command. invocation.run runs a command line against a fake
-// cluster, and returns its outcome: the exit code, stdout and stderr. Tests in virtual time (bubble.Test) build a
+// cluster, and returns its outcome: the exit code, stdout and stderr. Tests in virtual time (synctest.Test) build a
 // lockCall, the state of one lock, directly. In storeWithHeldKey, another owner holds "k" for 10 s.
 
 // TestLockRejects checks the messages and exit codes when lock runs no command.
@@ -117,7 +117,7 @@ func lockTTLs() []time.Duration {
 
 // As the help says, the command gets SIGTERM when a fifth of the TTL remains, and SIGKILL when a tenth does.
 func TestLockStopsItsCommandWithinEveryTTL(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		a := &app{process: process{stderr: &logtest.Buffer{}}, timeout: 5 * time.Second}
 		r := &lockCall{app: a, key: "free", owner: "o"}
 		l, err := awaitLock(t, r, fakeCluster{Store: storeWithHeldKey(t)})
@@ -152,7 +152,7 @@ func TestLockUsesNoGrantWithinItsMargin(t *testing.T) {
 // In "lock outer -- lock inner -- lock KEY -- ...", the third lock would deadlock if KEY were outer or inner. It must
 // fail instead. A lock learns of the enclosing ones from its environment.
 func TestLockRejectsTheKeyOfAnEnclosingLock(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		cluster := fakeCluster{Store: storeWithHeldKey(t)}
 		var env []string
 		// nest runs one more lock, in the environment that the previous one has prepared for its command.
@@ -178,7 +178,7 @@ func TestLockRejectsTheKeyOfAnEnclosingLock(t *testing.T) {
 // The first acquire is granted, but its response does not arrive. The next attempt finds the key held by that
 // grant, which lock must not report as HELD.
 func TestLockDoesNotSkipForItsOwnGrant(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		store := storeWithHeldKey(t)
 		store.FailNext(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Hour})
 		a := &app{process: process{stderr: &logtest.Buffer{}}, timeout: 5 * time.Second}
@@ -200,7 +200,7 @@ func awaitLock(t *testing.T, r *lockCall, c clusterClient) (*holder.Lease, error
 }
 
 func TestLockSaysWhomItWaitsFor(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var stderr logtest.Buffer
 		a := &app{process: process{stderr: &stderr}, timeout: 5 * time.Second}
 		_, err := awaitLock(t, &lockCall{app: a, key: "k", wait: time.Second}, fakeCluster{Store: storeWithHeldKey(t)})
@@ -242,7 +242,7 @@ func TestLockReportsWhyItGaveUp(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				store := storeWithHeldKey(t)
 				store.FailNext(leasetest.Acquire, c.first)
 				store.FailAll(leasetest.Acquire, c.later)
@@ -270,7 +270,7 @@ func TestLockWithoutCluster(t *testing.T) {
 
 // Leases do not expire while the cluster is down, so the message after a failed release says "of cluster uptime".
 func TestLockReportsFailedRelease(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		store := leasetest.NewFaulty(leasetest.NewMemory(lease.NewSystemClock()))
 		h, err := holder.New(store, holder.Config{Owner: "o", TTL: time.Second, Clock: lease.NewSystemClock()})
 		require.NoError(t, err)

@@ -21,7 +21,7 @@ import (
 // The tests of this package run commands in two ways. An invocation, in this file, calls run inside the test
 // process, with a fake cluster. launch and startDev, in process_test.go, start the real binary.
 //
-// Tests with timers run in bubble.Test, where time is simulated, so that waiting takes no real time.
+// Tests with timers run in synctest.Test, where time is simulated, so that waiting takes no real time.
 
 // binaries are the programs that tests run as processes.
 var binaries proctest.Binaries

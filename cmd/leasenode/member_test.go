@@ -4,12 +4,12 @@ import (
 	"context"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -44,7 +44,7 @@ func TestMemberList(t *testing.T) {
 func TestMemberListWaitsBrieflyForAdvertisedAddress(t *testing.T) {
 	all := []string{"n1", "n2", "n3"}
 	v := views{"tunnel:1": clusterStatus("n2", all, all)}
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
 		got := v.run("member", "list", "--endpoints", "tunnel:1", "--timeout", "1h")
 		assert.Equal(t, exitOK, got.code)
@@ -79,7 +79,7 @@ func TestLearnerMustStayCaughtUp(t *testing.T) {
 
 // The wait for a learner has no time limit by default, so it must not be silent while the cluster does not respond.
 func TestPromotionReportsWhyItWaits(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var stderr strings.Builder
 		a := &app{process: process{stderr: &stderr}, timeout: time.Second}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

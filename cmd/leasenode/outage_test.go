@@ -4,6 +4,7 @@ import (
 	"context"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -11,7 +12,6 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -23,7 +23,7 @@ func TestOutageIsReportedWhileWaiting(t *testing.T) {
 	const notices = `leasenode: waiting for "k": the cluster has not responded for 5s (tried ` + endpoints + ")\n" +
 		"leasenode: the cluster is available again\n"
 	for lasts, want := range map[time.Duration]string{4 * time.Second: "", time.Minute: notices} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			store := storeWithHeldKey(t)
 			partitionLater := func() {
 				time.AfterFunc(2*time.Second, store.Partition)
@@ -56,7 +56,7 @@ func TestOutageIsReportedWhileWaiting(t *testing.T) {
 // print it, and no notice of an outage afterward.
 func TestRejectionIsNotAnOutage(t *testing.T) {
 	for _, rejection := range []error{&lease.WrongClusterError{}, &lease.RolledBackError{}} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			var stderr logtest.Buffer
 			a := &app{process: process{stderr: &stderr}, timeout: time.Second}
 			waiter := a.newWaitingClient(nil, "k", a.notice)
@@ -78,7 +78,7 @@ func (silentStore) Acquire(ctx context.Context, _ lease.AcquireRequest) (lease.R
 
 // lock gives up on a cluster that never responds. No timer may print a notice after that.
 func TestOutageIsNotReportedAfterLockHasFailed(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var stderr logtest.Buffer
 		dial := func([]string, ...client.Option) (clusterClient, error) {
 			return fakeCluster{Store: silentStore{storeWithHeldKey(t)}}, nil

@@ -8,12 +8,12 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -88,7 +88,7 @@ func (g generatedCluster) Waiters(ctx context.Context, req lease.WaitersRequest)
 
 // Each page is rejected for 2 s, and then takes 2 s. All pages together take longer than --timeout.
 func TestListingWaitsForRateQuotaOnEachPage(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		for _, command := range []string{"list", "history", "sessions", "waiters k"} {
 			rejected := map[int]bool{}
 			cluster := generatedCluster{total: 2001, before: func(ctx context.Context, from int) error {

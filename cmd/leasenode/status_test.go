@@ -7,12 +7,12 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -70,7 +70,7 @@ func TestStatusPrefersLeader(t *testing.T) {
 	all := []string{"n1", "n2", "n3"}
 	leaderless := clusterStatus("", all, all[1:])
 	v := views{"h1:1": leaderless, "h2:1": leaderless, "h4:1": clusterStatus("n2", all, all), "h5:1": leaderless}
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
 		for range 20 { // responses arrive in any order
 			got := v.run("status", "--endpoints", "h1:1,h2:1,h3:1,h4:1,h5:1", "-o", "json")

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -18,7 +19,6 @@ import (
 
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/devcluster"
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/internal/test/porttest"
 	"github.com/leasenode/leasenode/lease"
@@ -182,7 +182,7 @@ func (d *hangingStore) Get(ctx context.Context, req lease.GetRequest) (lease.Res
 
 // TestBenchPrintsPartialResultsOnOutage checks that bench prints its results so far.
 func TestBenchPrintsPartialResultsOnOutage(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		store := &hangingStore{Store: leasetest.NewMemory(lease.NewSystemClock())}
 		store.left.Store(100)
 		began := time.Now()
@@ -200,7 +200,7 @@ func TestBenchPrintsPartialResultsOnOutage(t *testing.T) {
 // Both endpoints hang. Lock must try the second before --timeout is over. awaitLock runs only the part of lock that
 // acquires the key, and waitsForever means that there is no --wait.
 func TestLockSharesItsTimeoutAmongTheNodes(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var dialed []string
 		var mu sync.Mutex
 		c, err := dialCluster([]string{"a:1", "b:1"}, client.WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
@@ -224,7 +224,7 @@ func TestLockSharesItsTimeoutAmongTheNodes(t *testing.T) {
 // The key is held for a minute, and --timeout is 5 s. Without --wait, the timeout applies only until the cluster first
 // responds, so lock must get the key.
 func TestLockTimeoutCoversOnlyFirstResponse(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		store := leasetest.NewMemory(lease.NewSystemClock())
 		_, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "other", TTL: time.Minute})
 		require.NoError(t, err)

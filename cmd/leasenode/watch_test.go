@@ -6,12 +6,12 @@ import (
 	"iter"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 
 	"github.com/leasenode/leasenode/internal/protocol"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -171,7 +171,7 @@ func TestWatchFlagsSetRequest(t *testing.T) {
 
 // A watch that the user interrupts succeeds. One that gets no first update within --timeout fails as unavailable.
 func TestWatchExitCodes(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		ctx, interrupt := context.WithCancel(context.Background())
 		watch := fakeWatch{updates: []lease.WatchUpdate{{Position: lease.Position{ClusterID: "c", Index: 1}}}}
 		i := invocation{ctx: ctx, cluster: fakeCluster{Watcher: interruptingWatch{watch, interrupt}}}
@@ -240,7 +240,7 @@ func TestWatchReportsOutage(t *testing.T) {
 		{pausingWatch{updates: 3, pause: 20 * time.Second}, 42 * time.Second, outage + recovery + outage + recovery},
 		{pausingWatch{updates: 1}, time.Minute, outage},
 	} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(context.Background(), c.end)
 			defer cancel()
 			got := invocation{ctx: ctx, cluster: fakeCluster{Watcher: c.watch}}.run("watch")

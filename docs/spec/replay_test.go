@@ -8,12 +8,12 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/protocol"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -39,7 +39,7 @@ const (
 func TestReplay(t *testing.T) {
 	for i, behavior := range readBehaviors(t) {
 		t.Run(fmt.Sprintf("seed=%d", i+1), func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) { replay(t, behavior) })
+			synctest.Test(t, func(t *testing.T) { replay(t, behavior) })
 		})
 	}
 }

@@ -18,7 +18,6 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -43,7 +42,7 @@ const testAddr = "n1.invalid:7201"
 // open is true.
 func withGatedNode(t *testing.T, test func(t *testing.T, c *client.Client, open *atomic.Bool), options ...client.Option) {
 	t.Helper()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var open atomic.Bool
 		listener := bufconn.Listen(1 << 16)
 		b := &backend{id: "n1", store: leasetest.NewMemory(lease.NewSystemClock())}
@@ -133,7 +132,7 @@ func TestWatchLogsUnreachableCluster(t *testing.T) {
 }
 
 func TestBlockedLoggerDoesNotDelayCalls(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c, err := client.Dial([]string{testAddr}, client.WithLogger(slog.New(logtest.Blocked(t.Context()))),
 			client.WithDialer(func(context.Context, string) (net.Conn, error) { return nil, errors.New("connection refused") }))
 		require.NoError(t, err, "dial")

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -26,7 +27,6 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -299,7 +299,7 @@ func TestOutageCostsOneRequestPerSecond(t *testing.T) {
 	} {
 		for _, keys := range []int{1, 40} {
 			t.Run(fmt.Sprint(name, "/", keys), func(t *testing.T) {
-				bubble.Test(t, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
 					m := startMetered(t)
 					r := startReplica(t, m, keys, holder.Config{})
 					const onset, rest = 20, 580 // seconds
@@ -329,7 +329,7 @@ func TestOutageCostsOneRequestPerSecond(t *testing.T) {
 // A client checks each silent connection only once, which no total shows. But with a depleted budget, the checks must
 // wait for their tokens one by one.
 func TestHealthChecksInOutageCostTokens(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		m := startMetered(t)
 		c := m.client(t)
 		mustAcquire(t, c, lease.AcquireRequest{Key: "k", Owner: "o", TTL: ttl, Wait: time.Second})
@@ -354,7 +354,7 @@ func TestHealthChecksInOutageCostTokens(t *testing.T) {
 
 // Behind a load balancer, some tokens go to new connections, each of which also carries a health check.
 func TestOutageBehindLoadBalancerCostsOneRequestPerSecond(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		m := startMetered(t)
 		balance := func(ctx context.Context, _ string) (net.Conn, error) { return m.dial(ctx, m.nodes[0].addr) }
 		c := dialWith(t, balance, []string{"balancer"}, client.WithFixedEndpoints())
@@ -376,7 +376,7 @@ func TestFailoverNeedsNoNewConnection(t *testing.T) {
 	} {
 		for _, keys := range []int{1, 40} {
 			t.Run(fmt.Sprint(name, "/", keys), func(t *testing.T) {
-				bubble.Test(t, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
 					m := startMetered(t)
 					r := startReplica(t, m, keys, holder.Config{})
 					m.change(m.nodes[1:], func(h *host) { h.refuses = true })
@@ -404,7 +404,7 @@ func TestDroppedConnectionsFenceNothing(t *testing.T) {
 	for _, dropped := range []int{1, 3} {
 		for _, keys := range []int{1, 40} {
 			t.Run(fmt.Sprint(dropped, "/", keys), func(t *testing.T) {
-				bubble.Test(t, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
 					m := startMetered(t)
 					r := startReplica(t, m, keys, proxyTiming())
 					steady, _ := m.during(func() { time.Sleep(30 * time.Second) })
@@ -424,7 +424,7 @@ func TestDroppedConnectionsFenceNothing(t *testing.T) {
 
 // Every renewal takes longer than the interval, so the holder would like to overlap them all.
 func TestSlowRenewalsAreNotDoubled(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		m := startMetered(t)
 		h := newHolder(t, m.client(t), proxyTiming())
 		l := acquire(t, h, testKey)
@@ -439,7 +439,7 @@ func TestSlowRenewalsAreNotDoubled(t *testing.T) {
 }
 
 func TestStandingConnectionsAreOnlyForClientsThatNeedThem(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		m := startMetered(t)
 		reader := m.client(t)
 		timeGet(t, reader)
@@ -459,7 +459,7 @@ func TestStandingConnectionsAreOnlyForClientsThatNeedThem(t *testing.T) {
 }
 
 func TestClientsSpreadTheirReconnections(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		m := startMetered(t)
 		const clients = 100
 		for i := range clients {
@@ -492,7 +492,7 @@ func TestUnreachableMembersGetNoRetries(t *testing.T) {
 			},
 		} {
 			t.Run(members+"/"+name, func(t *testing.T) {
-				bubble.Test(t, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
 					m := startMetered(t)
 					c := dialWith(t, func(ctx context.Context, addr string) (net.Conn, error) {
 						if addr != "balancer" {
@@ -517,7 +517,7 @@ func TestUnreachableMembersGetNoRetries(t *testing.T) {
 // The load balancer has led to a node that hangs, so only a new connection to it helps.
 func TestUnreachableMembersDelayNoRepair(t *testing.T) {
 	for range 20 { // a check chooses its address at random
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			m := startMetered(t)
 			var target atomic.Int64
 			c := dialWith(t, func(ctx context.Context, addr string) (net.Conn, error) {
@@ -537,7 +537,7 @@ func TestUnreachableMembersDelayNoRepair(t *testing.T) {
 }
 
 func TestUnreachableMemberIsDialedAheadOfWaitingCalls(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		m := startMetered(t)
 		m.kill(m.nodes[1:]...)
 		c := dialWith(t, m.dial, []string{m.nodes[0].addr})
@@ -558,7 +558,7 @@ func TestUnreachableMemberIsDialedAheadOfWaitingCalls(t *testing.T) {
 }
 
 func TestUnreachableMemberIsUsedOnceItResponds(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		m := startMetered(t)
 		m.kill(m.nodes[1:]...)
 		c := m.client(t)
@@ -576,7 +576,7 @@ func TestUnreachableMemberIsUsedOnceItResponds(t *testing.T) {
 }
 
 func TestCallsThatNeedNoLeaderEarnNothing(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		m := startMetered(t)
 		c := m.client(t)
 		rejectWith(lease.ErrUnavailable, m.nodes...)
@@ -603,7 +603,7 @@ func (s saturatedStore) Acquire(ctx context.Context, r lease.AcquireRequest) (le
 
 // Most of the rejected acquires get no token for many TTLs.
 func TestRejectedAcquiresDelayNoOtherRecovery(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		m := startMetered(t)
 		for _, b := range m.nodes {
 			b.store = saturatedStore{m.store}
@@ -631,7 +631,7 @@ func TestRejectedAcquiresDelayNoOtherRecovery(t *testing.T) {
 }
 
 func TestElectionCostsNoHandshakeWithFixedEndpoints(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		m := startMetered(t)
 		endpoints := []string{m.nodes[0].addr, m.nodes[1].addr, m.nodes[2].addr}
 		holdSettled(t, dialWith(t, m.dial, endpoints, client.WithFixedEndpoints()), testKey, proxyTiming())

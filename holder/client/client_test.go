@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -16,7 +17,6 @@ import (
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/conformance"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -145,7 +145,7 @@ func TestClientFollowsLeaderHintInUnavailable(t *testing.T) {
 
 // Callers can distinguish a cluster without a leader from an unreachable one.
 func TestIsServerError(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 1, leasetest.NewMemory(lease.NewSystemClock()), rarelyHedge())
 		node := nodes[0]
 		node.fault = func(context.Context, int, serveCall) (any, error) {
@@ -192,7 +192,7 @@ func TestClientFailsOverFromBlackHoleWithinDeadline(t *testing.T) {
 // The leader hangs, so the first call moves on to the follower. Later calls must stay there, although the follower
 // keeps naming the leader.
 func TestClientAvoidsUnreachableLeader(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 2, leasetest.NewMemory(lease.NewSystemClock()))
 		leader := nodes[0]
 		leader.set(func() {

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -19,7 +20,6 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/base/certs"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -58,7 +58,7 @@ func TestWithDialerReceivesUnresolvedAddresses(t *testing.T) {
 
 // The client's bundle verifies the nodes, which may trust another CA for clients.
 func TestRenewedCertificateFromAnotherCAIsAccepted(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		issue := func() client.TLSFiles {
 			dir := t.TempDir()
 			require.NoError(t, certs.CreateCA(dir, time.Now()))
@@ -111,7 +111,7 @@ func TestFailFastRetriesClosedConnections(t *testing.T) {
 		require.Less(t, time.Since(began), time.Second)
 		return err
 	}
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		require.NoError(t, get(t, []string{"balancer:1"}, 5))
 		for _, endpoints := range [][]string{{"a:1"}, {"a:1", "b:1", "c:1", "d:1", "e:1"}} {
 			require.ErrorContains(t, get(t, endpoints, math.MaxInt64), "may require TLS")

@@ -6,6 +6,7 @@ import (
 	"net"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -14,7 +15,6 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -67,7 +67,7 @@ func TestClientDiscoversMembers(t *testing.T) {
 		"fixed endpoints": {options: []client.Option{client.WithFixedEndpoints()}, wantErr: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				store := leasetest.NewMemory(lease.NewSystemClock())
 				listeners := map[string]*bufconn.Listener{n1: bufconn.Listen(1 << 16), n2: bufconn.Listen(1 << 16)}
 				stopN1 := serveMember(listeners[n1], n1, store, members)

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -18,7 +19,6 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -73,7 +73,7 @@ func totalCalls(nodes []*backend) (n int) {
 
 // withWarmClient runs test with three nodes and a client that has made one call.
 func withWarmClient(t *testing.T, test func(*testing.T, []*backend, *client.Client)) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 3, leasetest.NewMemory(lease.NewSystemClock()))
 		timeGet(t, c)
 		test(t, nodes, c)
@@ -165,7 +165,7 @@ func TestLoadSheddingEarnsNoHedges(t *testing.T) {
 }
 
 func TestWithHedgeDelayPostponesHedges(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 3, leasetest.NewMemory(lease.NewSystemClock()), client.WithHedgeDelay(2*time.Second))
 		delayResponses(time.Hour, nodes[0])
 		if took := timeGet(t, c); took != 2*time.Second {
@@ -237,7 +237,7 @@ func TestReconnectReachesAnotherNodeBehindLoadBalancer(t *testing.T) {
 		"no leader": func(b *backend) { rejectWith(lease.ErrUnavailable, b) },
 	} {
 		for _, wait := range []time.Duration{0, time.Minute} {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				store := leasetest.NewMemory(lease.NewSystemClock())
 				bad := bufconn.Listen(1 << 16)
 				good := bufconn.Listen(1 << 16)
@@ -268,7 +268,7 @@ func TestReconnectReachesAnotherNodeBehindLoadBalancer(t *testing.T) {
 // Connecting takes 6 s. The acquire succeeds within 8 s only if the client keeps its first attempt to connect.
 func TestSlowConnectingIsNotAbandoned(t *testing.T) {
 	for _, wait := range []time.Duration{0, time.Minute} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			l := bufconn.Listen(1 << 16)
 			serveNode(t, l, &backend{store: leasetest.NewMemory(lease.NewSystemClock())})
 			c, err := client.Dial([]string{"far"}, client.WithDialer(func(ctx context.Context, _ string) (net.Conn, error) {

@@ -8,13 +8,13 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -73,7 +73,7 @@ func hangOnce(b *backend) {
 }
 
 func TestDeadlineIsMeasuredFromSuccessfulAttempt(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const ttl, window, firstAttempt = 3 * time.Second, 2400 * time.Millisecond, 750 * time.Millisecond
 		nodes, client := startInBubble(t, 2, leasetest.NewMemory(lease.NewSystemClock()), rarelyHedge())
 		h := newHolder(t, client, holder.Config{Owner: "r1", TTL: ttl, Renewal: holder.Manual, Clock: lease.NewSystemClock()})
@@ -108,7 +108,7 @@ func (s noSentAtStore) Renew(ctx context.Context, req lease.RenewRequest) (lease
 }
 
 func TestDeadlineWithoutSentAtIsMeasuredFromCall(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const ttl, window, firstAttempt = 3 * time.Second, 2400 * time.Millisecond, 750 * time.Millisecond
 		nodes, client := startInBubble(t, 2, leasetest.NewMemory(lease.NewSystemClock()), rarelyHedge())
 		h := newHolder(t, noSentAtStore{client}, holder.Config{Owner: "r1", TTL: ttl, Renewal: holder.Manual, Clock: lease.NewSystemClock()})
@@ -125,7 +125,7 @@ func TestDeadlineWithoutSentAtIsMeasuredFromCall(t *testing.T) {
 }
 
 func TestSentAtPassesThroughStoreWrapper(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const ttl, window, firstAttempt = 3 * time.Second, 2400 * time.Millisecond, 750 * time.Millisecond
 		nodes, client := startInBubble(t, 2, leasetest.NewMemory(lease.NewSystemClock()), rarelyHedge())
 		h := newHolder(t, leasetest.NewFaulty(client), holder.Config{Owner: "r1", TTL: ttl, Clock: lease.NewSystemClock()})
@@ -137,7 +137,7 @@ func TestSentAtPassesThroughStoreWrapper(t *testing.T) {
 }
 
 func TestRenewalsFailOverFromSilentNode(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const ttl = 3 * time.Second
 		nodes, client := startInBubble(t, 2, leasetest.NewMemory(lease.NewSystemClock()), rarelyHedge())
 		h := newHolder(t, client, holder.Config{Owner: "r1", TTL: ttl, Clock: lease.NewSystemClock()})
@@ -187,7 +187,7 @@ func TestSlowRenewalIsNotAbandoned(t *testing.T) {
 }
 
 func TestHolderUsesSessionOverGRPC(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		_, client := startInBubble(t, 1, leasetest.NewMemory(lease.NewSystemClock()), rarelyHedge())
 		h := newHolder(t, client, holder.Config{Owner: "r1", TTL: 3 * time.Second, Clock: lease.NewSystemClock()})
 		var leases []*holder.Lease
@@ -216,7 +216,7 @@ func TestHolderUsesSessionOverGRPC(t *testing.T) {
 //   - Counted from the start of the wait, it would already be over.
 //   - Counted from a later poll, the holder would use it for a part of the margin.
 func TestAwaitDeadlineIsMeasuredFromSuccessfulPoll(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		store := liveStore(t)
 		nodes, client := startInBubble(t, 1, store, rarelyHedge())
 		const leaseTTL, responseDelay = 2 * time.Second, 600 * time.Millisecond
@@ -264,7 +264,7 @@ func TestRunCanceledWhileWaitingReportsCauseOnce(t *testing.T) {
 
 // A closed client never works again, so nothing that a caller waits for may retry it.
 func TestHolderFailsImmediatelyOnClosedClient(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		_, c := startInBubble(t, 1, leasetest.NewMemory(holder.NewClock()))
 		h, err := holder.New(c, holder.Config{Owner: "o", TTL: ttl})
 		require.NoError(t, err)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -13,7 +14,6 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -49,7 +49,7 @@ func TestAdminRetriesPreserveUnknownOutcome(t *testing.T) {
 	} {
 		for what, change := range changes {
 			t.Run(name+"/"+what, func(t *testing.T) {
-				bubble.Test(t, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
 					nodes, c := startInBubble(t, 1, nil)
 					nodes[0].set(func() {
 						nodes[0].fault = func(_ context.Context, call int, _ serveCall) (any, error) {
@@ -69,7 +69,7 @@ func TestAdminRetriesPreserveUnknownOutcome(t *testing.T) {
 }
 
 func TestMemberChangeIsNamedOnceInItsError(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		change := lease.MemberChange{Action: lease.MemberTransfer, ID: "b"}
 		nodes, c := startInBubble(t, 1, nil)
 		nodes[0].set(func() {
@@ -84,7 +84,7 @@ func TestMemberChangeIsNamedOnceInItsError(t *testing.T) {
 
 // The address of a removed node is still a configured endpoint, at which another node may start.
 func TestClientTriesRemovedNodeLast(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 2, nil)
 		nodes[0].set(func() {
 			nodes[0].fault = func(context.Context, int, serveCall) (any, error) { return &leasepb.ChangeMemberResponse{}, nil }

@@ -5,12 +5,12 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -41,7 +41,7 @@ func grantAndLoseResponse(node *backend, outage time.Duration) {
 // A wait that times out ends with one ordinary acquire. If that fails too, the first poll may still have been
 // granted.
 func TestWaitOutcomeStaysUnknownAfterLostGrant(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 1, liveStore(t))
 		grantAndLoseResponse(nodes[0], time.Hour)
 		_, err := c.Acquire(timeoutContext(t, 2*time.Second), lease.AcquireRequest{Key: "free", Owner: "o", TTL: time.Minute, Wait: time.Second})
@@ -53,7 +53,7 @@ func TestWaitOutcomeStaysUnknownAfterLostGrant(t *testing.T) {
 
 // The response with epoch 1 is lost, and that lease expires during the outage. The acquire must get a new grant.
 func TestWaitRetriesAfterLostGrantExpires(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 1, liveStore(t))
 		grantAndLoseResponse(nodes[0], 2*time.Second)
 		result := mustAcquire(t, c, lease.AcquireRequest{Key: "free", Owner: "o", TTL: time.Second, Wait: time.Second})
@@ -78,7 +78,7 @@ func rejectAfterLoss(node *backend, rejection error) {
 func TestLoadSheddingLeavesOutcomeUnknown(t *testing.T) {
 	full := &lease.ExhaustedError{Resource: "calls", Limit: 1}
 	for name := range operations(nil) {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			nodes, c := startInBubble(t, 1, liveStore(t))
 			rejectAfterLoss(nodes[0], full)
 			want := lease.CodeOutcomeUnknown
@@ -93,7 +93,7 @@ func TestLoadSheddingLeavesOutcomeUnknown(t *testing.T) {
 }
 
 func TestWaitForbiddenAfterLostResponseIsUnknown(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 1, liveStore(t))
 		rejectAfterLoss(nodes[0], &lease.ForbiddenError{Identity: "o", Permission: "hold", Key: "k"})
 		_, err := c.Acquire(timeoutContext(t, long), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: time.Second})
@@ -107,7 +107,7 @@ func TestWaitForbiddenAfterLostResponseIsUnknown(t *testing.T) {
 // outcome is unknown, because a poll in the queue may be granted just as the next is rejected.
 func TestWaitForbiddenWhileQueuedIsUnknown(t *testing.T) {
 	for allowed, want := range map[int]lease.Code{0: lease.CodeForbidden, 2: lease.CodeOutcomeUnknown} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			nodes, c := startInBubble(t, 1, liveStore(t))
 			nodes[0].fault = func(_ context.Context, n int, serve serveCall) (any, error) {
 				if n <= allowed {
@@ -124,7 +124,7 @@ func TestWaitForbiddenWhileQueuedIsUnknown(t *testing.T) {
 }
 
 func TestBatchItemOutcomeStaysUnknownAfterLostResponse(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 1, liveStore(t))
 		nodes[0].fault = func(_ context.Context, n int, _ serveCall) (any, error) {
 			if n == 1 {
@@ -153,7 +153,7 @@ func TestClosingTheClientLeavesTheOutcomeUnknown(t *testing.T) {
 // Poll 1 finds the key held, but its response takes 2 s. At 1 s, the key is granted to poll 2, whose response
 // is lost. The "held" of poll 1 arrives last, and must not count as proof that there was no grant.
 func TestLateRejectionDoesNotHideTheGrantOfANewerPoll(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		store := liveStore(t)
 		nodes, c := startInBubble(t, 1, store)
 		nodes[0].fault = func(_ context.Context, n int, serve serveCall) (any, error) {

@@ -3,10 +3,10 @@ package client_test
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -14,7 +14,7 @@ import (
 // intercepts each of them: it gets the call's number n, from 1, and serve, which applies the call.
 
 func TestWaitHonoursRetryAfter(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 1, liveStore(t))
 		nodes[0].fault = func(_ context.Context, n int, serve serveCall) (any, error) {
 			if n == 1 {
@@ -34,7 +34,7 @@ func TestWaitHonoursRetryAfter(t *testing.T) {
 // except number 2. The first wait has already sent poll 2 when poll 1 is rejected, so it must still get the key. The
 // second wait gets only rejections, and must fail promptly.
 func TestKeyQuotaEndsWaitUnlessOpenPollIsGranted(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 1, liveStore(t))
 		nodes[0].fault = func(_ context.Context, n int, serve serveCall) (any, error) {
 			time.Sleep(50 * time.Millisecond)

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -15,7 +16,6 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/randomtest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -210,7 +210,7 @@ func TestMutationWithoutResponseHasUnknownOutcome(t *testing.T) {
 	} {
 		for name := range operations(nil) {
 			var err error
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				nodes, c := startInBubble(t, 1, leasetest.NewMemory(lease.NewSystemClock()), rarelyHedge())
 				nodes[0].fault = fault
 				err = operations(c)[name](timeoutContext(t, 200*time.Millisecond))
@@ -240,7 +240,7 @@ func TestUnsentCallIsUnavailable(t *testing.T) {
 }
 
 func TestCallRejectedByAllNodesIsUnavailable(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 3, leasetest.NewMemory(lease.NewSystemClock()))
 		for _, n := range nodes {
 			n.fault = func(context.Context, int, serveCall) (any, error) {
@@ -294,7 +294,7 @@ func TestCanceledCallReturnsImmediately(t *testing.T) {
 // Attempt 1 is granted without a response, and expires. Attempt 2 learns of that, and all later ones are told
 // "unavailable". The call must not end with that error, which would promise that nothing was applied.
 func TestUnknownOutcomeSurvivesNewRequestID(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		clock := leasetest.NewManualClock(time.Now())
 		nodes, c := startInBubble(t, 1, leasetest.NewMemory(clock))
 		nodes[0].fault = func(_ context.Context, n int, serve serveCall) (any, error) {

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -15,7 +16,6 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -65,7 +65,7 @@ func TestSilentConnectionsAreReplacedTogether(t *testing.T) {
 		"five endpoints": {calls: 100, endpoints: []string{"a", "b", "c", "d", "e"}},
 		"slow node":      {calls: 100, endpoints: []string{"a"}, slow: 3 * time.Second},
 	} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			l := bufconn.Listen(1 << 16)
 			store := leasetest.NewMemory(lease.NewSystemClock())
 			node := serveNode(t, l, &backend{store: store})
@@ -123,7 +123,7 @@ func TestWatchLeavesADroppedConnectionButNotASlowNode(t *testing.T) {
 		{dropped: false, want: slow},
 		{dropped: true, want: 5500 * time.Millisecond},
 	} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			l := bufconn.Listen(1 << 16)
 			server := grpc.NewServer(grpc.WaitForHandlers(true))
 			sendTwoUpdates := func(_ lease.WatchRequest, send func(lease.WatchUpdate)) error {
@@ -159,7 +159,7 @@ func TestWatchLeavesADroppedConnectionButNotASlowNode(t *testing.T) {
 
 // The check of the connections must not queue behind the hedges of all those renewals.
 func TestHoldersThatShareAClientSurviveDroppedConnections(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		m := startMetered(t)
 		c := m.client(t)
 		var held []context.Context
@@ -176,7 +176,7 @@ func TestHoldersThatShareAClientSurviveDroppedConnections(t *testing.T) {
 
 // For 3 s, something accepts connections and passes nothing on. Those never recover, but later ones work.
 func TestHungHandshakesDoNotBlockRecovery(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		m := startMetered(t)
 		c := m.client(t)
 		holdSettled(t, c, testKey, proxyTiming())
@@ -189,7 +189,7 @@ func TestHungHandshakesDoNotBlockRecovery(t *testing.T) {
 
 // The load balancer takes a second to notice that its first node is partitioned.
 func TestHolderLeavesPartitionedNodeBehindLoadBalancer(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		m := startMetered(t)
 		var target atomic.Int32
 		balance := func(ctx context.Context, _ string) (net.Conn, error) { return m.dial(ctx, m.nodes[target.Load()].addr) }
@@ -205,7 +205,7 @@ func TestHolderLeavesPartitionedNodeBehindLoadBalancer(t *testing.T) {
 
 // Only the second connection leads to the partitioned node, so the renewals notice nothing.
 func TestWatchesLeavePartitionedNodeBehindLoadBalancer(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		m := startMetered(t)
 		rejectWith(lease.ErrUnavailable, m.nodes[2])
 		var dials atomic.Int32

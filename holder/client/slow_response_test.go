@@ -6,6 +6,7 @@ import (
 	"path"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -15,7 +16,6 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -134,7 +134,7 @@ func TestSlowResponseReportsWhenItsRequestWasSent(t *testing.T) {
 
 // Without a clock, the caller of a waiting acquire counts from the call's return, so the client deducts the delay.
 func TestSlowResponseShortensAWaitWithoutAClock(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		clock := lease.NewSystemClock()
 		nodes, c := startInBubble(t, 1, leasetest.NewMemory(clock), client.WithClock(clock))
 		delayResponses(slowResponse, nodes...)
@@ -205,7 +205,7 @@ func TestSlowResponseLeavesTheHolderItsMargin(t *testing.T) {
 	} {
 		for attempts, first := range firstAttempts {
 			t.Run(tc.name+"/"+attempts, func(t *testing.T) {
-				bubble.Test(t, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
 					clock := lease.NewSystemClock()
 					cluster := leasetest.NewMemory(clock)
 					nodes, c := startInBubble(t, 2, cluster)

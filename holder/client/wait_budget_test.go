@@ -6,6 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -14,7 +15,6 @@ import (
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -46,7 +46,7 @@ func waitForFreeKeys(t *testing.T, c *client.Client) time.Duration {
 // only a few extra polls meanwhile.
 func TestWaitsDoNotMultiplyABacklog(t *testing.T) {
 	for _, size := range []int{1, 3} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			nodes, c := startInBubble(t, size, liveStore(t))
 			busy := make(chan struct{}, 1) // admits one poll at a time
 			for _, node := range nodes {
@@ -72,7 +72,7 @@ func freezeLeader(nodes []*backend) {
 
 // The first node fails in one of three ways. All 100 waits must move to the second, although there are only 16 tokens.
 func TestWaitsFailOverWithAnEmptyBudget(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		// The first polls are overdue after 1.25 s. A health check and a dial may get their tokens before a poll does.
 		const limit = 1250*time.Millisecond + 3*maxPause
 		nodes, c := startInBubble(t, 2, liveStore(t))
@@ -86,7 +86,7 @@ func TestWaitsFailOverWithAnEmptyBudget(t *testing.T) {
 // A waiter is in the key's queue only while it has a poll there. So each of 100 waits must send its next poll before
 // the previous one ends, without needing a token, and must resume that after a failover.
 func TestWaitsStayQueuedWithAnEmptyBudget(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 2, liveStore(t))
 		var queued atomic.Int32 // the polls that are in the store
 		for _, node := range nodes {
@@ -125,7 +125,7 @@ func TestWaitsStayQueuedWithAnEmptyBudget(t *testing.T) {
 // A wait sends its second poll right after the first, which then returns with the key's owner. That costs a token,
 // which the response earns back. Otherwise only the first few of these waits would learn the owner promptly.
 func TestWaitsThatAreQueuedReturnTheirTokens(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		_, c := startInBubble(t, 1, liveStore(t))
 		for i := range manyWaits {
 			ctx, cancel := context.WithCancel(t.Context())

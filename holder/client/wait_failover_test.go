@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -11,7 +12,6 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -73,7 +73,7 @@ func TestWaitFailsOverFromUnresponsiveNode(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				began := time.Now()
 				_, err := c.dial(t, liveStore(t)).Acquire(timeoutContext(t, c.timeout), lease.AcquireRequest{Key: "free", Owner: "o", TTL: time.Minute, Wait: c.wait})
 				if took := time.Since(began); err != nil || took > c.within {
@@ -86,7 +86,7 @@ func TestWaitFailsOverFromUnresponsiveNode(t *testing.T) {
 
 // Polls that were never sent do not make the outcome of a wait unknown.
 func TestWaitPastAnUnreachableNodeIsRejected(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		_, err := dialPastUnreachable(t, liveStore(t)).Acquire(timeoutContext(t, time.Second), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long})
 		wantCode(t, "the wait", err, lease.CodeHeld)
 	})
@@ -95,7 +95,7 @@ func TestWaitPastAnUnreachableNodeIsRejected(t *testing.T) {
 // The first node answers one poll, and then hangs. The client notices that only when a poll is overdue, so its polls
 // must be short enough to leave time for the second node.
 func TestWaitFailsOverFromNodeThatHangsLater(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		store := liveStore(t)
 		nodes, c := startInBubble(t, 2, store)
 		nodes[0].fault = func(ctx context.Context, n int, serve serveCall) (any, error) {
@@ -114,7 +114,7 @@ func TestWaitFailsOverFromNodeThatHangsLater(t *testing.T) {
 // The node reports the key as held for a second, and then becomes unavailable. When the caller gives up, "held" is out
 // of date, so the error must be "unavailable".
 func TestWaitThatEndsInAnOutageIsUnavailable(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 1, liveStore(t))
 		began := time.Now()
 		nodes[0].fault = func(_ context.Context, _ int, serve serveCall) (any, error) {

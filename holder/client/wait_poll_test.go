@@ -4,12 +4,12 @@ import (
 	"context"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/randomtest"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -143,7 +143,7 @@ func TestWaitReportsOwnerSoonAfterFailure(t *testing.T) {
 		"the leader is lost":         {poll: 2, after: time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				nodes, c := startInBubble(t, 1, liveStore(t))
 				nodes[0].fault = func(_ context.Context, n int, serve serveCall) (any, error) {
 					if n == fails.poll {
@@ -184,7 +184,7 @@ func TestWaitReportsOwnerSoonAfterFailure(t *testing.T) {
 //	100 ms   The response to poll 1 arrives. The wait must ignore it.
 //	210 ms   A poll with the new ID is granted epoch 3.
 func TestWaitIgnoresGrantForAbandonedRequestID(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		store := liveStore(t)
 		releaseFirst(t, store)
 		nodes, c := startInBubble(t, 1, store)

@@ -18,7 +18,6 @@ import (
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -59,7 +58,7 @@ func releaseFirst(t *testing.T, store lease.Store) {
 // An Acquire with a TTL of 4 s waits for 4 s. To keep its place in the queue, it must send all polls with one request
 // ID, and each before the previous poll has returned. It must also send at least four polls per TTL.
 func TestWaitSendsOverlappingPolls(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		store := liveStore(t)
 		nodes, c := startInBubble(t, 1, store)
 		node := nodes[0]
@@ -107,7 +106,7 @@ func TestWaitSendsOverlappingPolls(t *testing.T) {
 }
 
 func TestWaitTimeoutReturnsHeldError(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		_, c := startInBubble(t, 1, liveStore(t))
 		var reported []string
 		onAttempt := protocol.WaitObserver(func(held lease.HeldError) { reported = append(reported, held.Record.Owner) })
@@ -133,7 +132,7 @@ func TestWaitTimeoutReturnsHeldError(t *testing.T) {
 // The context of a wait ends in two ways. If it has a deadline, the last poll is timed to return "held" before that
 // deadline. A cancellation instead cuts off a poll that may have been granted, so the outcome is unknown.
 func TestWaitOutcomeWhenContextEnds(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		_, client := startInBubble(t, 1, liveStore(t))
 		req := lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long}
 		_, err := client.Acquire(timeoutContext(t, 500*time.Millisecond), req)
@@ -154,7 +153,7 @@ func TestWaitOutcomeWhenContextEnds(t *testing.T) {
 // After a lost response, a canceled wait has an unknown outcome. Its error includes the latest
 // poll's failure.
 func TestWaitCancellationReportsPollFailure(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		nodes, c := startInBubble(t, 1, liveStore(t), rarelyHedge())
 		nodes[0].fault = func(_ context.Context, n int, _ serveCall) (any, error) {
 			if n == 1 {
@@ -320,7 +319,7 @@ func TestWaitMeasuresRemainingOnClientClock(t *testing.T) {
 // The node fails every poll of 300 waits, which share one budget. When it recovers, all must succeed soon after the
 // next token. A dial may take one first.
 func TestFailingWaitsShareOneBudget(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const waits = 300
 		nodes, c := startInBubble(t, 1, liveStore(t))
 		node := nodes[0]

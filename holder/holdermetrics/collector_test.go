@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -17,7 +18,6 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/holdermetrics"
 	"github.com/leasenode/leasenode/holder/ondemand"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -48,7 +48,7 @@ func scrape(t *testing.T, c prometheus.Collector, samples ...string) string {
 }
 
 func TestCollectorFollowsLeases(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		clock := lease.NewSystemClock()
 		store := leasetest.NewFaulty(leasetest.NewMemory(clock))
 		slow := leasetest.Override{
@@ -99,7 +99,7 @@ func TestCollectorFollowsLeases(t *testing.T) {
 }
 
 func TestCollectorFollowsAReplica(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		replica, err := ondemand.New(leasetest.NewMemory(lease.NewSystemClock()), ondemand.Config[int]{
 			Address: "http://host:80",
 		})

@@ -16,7 +16,6 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -39,7 +38,7 @@ type service struct {
 }
 
 func withService(t *testing.T, test func(service)) {
-	bubble.Test(t, func(t *testing.T) { test(service{t, leasetest.NewMemory(lease.NewSystemClock())}) })
+	synctest.Test(t, func(t *testing.T) { test(service{t, leasetest.NewMemory(lease.NewSystemClock())}) })
 }
 
 type replica struct {

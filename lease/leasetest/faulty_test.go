@@ -9,7 +9,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -19,7 +18,7 @@ import (
 // reached the store.
 //
 // A mutation that may have been applied fails with ErrOutcomeUnknown. A read, or a mutation that certainly had no
-// effect, fails with ErrUnavailable. In bubble.Test, time is virtual, so durations are exact.
+// effect, fails with ErrUnavailable. In synctest.Test, time is virtual, so durations are exact.
 
 func newFaulty() *leasetest.Faulty { return leasetest.NewFaulty(leasetest.NewMemory(newClock())) }
 
@@ -52,7 +51,7 @@ func TestFaultyPartitionAndHeal(t *testing.T) {
 }
 
 func TestFaultyHangsUntilTheContextEnds(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		faulty := newFaulty()
 		faulty.Hang()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -80,7 +79,7 @@ func TestFaultyHangsUntilTheContextEnds(t *testing.T) {
 // Three calls hang for a minute each. Heal delivers a held response, Partition fails a held request, and Heal lets a
 // held request through.
 func TestFaultyHangsUntilHealed(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		faulty := newFaulty()
 		faulty.FailNext(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Second})
 		time.AfterFunc(time.Second/2, faulty.Hang) // while the response is in flight
@@ -175,7 +174,7 @@ func TestFaultyLosesResponseAfterApplying(t *testing.T) {
 }
 
 func TestFaultyDelays(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		faulty := newFaulty()
 		faulty.FailNext(leasetest.Acquire, leasetest.Fault{DelayBefore: 2 * time.Second, DelayAfter: time.Second})
 		start := time.Now()
@@ -214,7 +213,7 @@ func TestFaultyDelayHonorsContext(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				faulty := newFaulty()
 				faulty.FailNext(leasetest.Acquire, c.fault)
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -253,7 +252,7 @@ func TestFaultyPartitionFailsInFlightCall(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				faulty := newFaulty()
 				faulty.FailNext(leasetest.Acquire, c.fault)
 				var err error
@@ -297,7 +296,7 @@ func TestFaultyAfterAcquire(t *testing.T) {
 }
 
 func TestFaultyMaxInFlight(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		faulty := newFaulty()
 		callAll(t.Context(), faulty)
 		if peak := faulty.MaxInFlight(); peak != 1 {

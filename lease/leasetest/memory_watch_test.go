@@ -8,7 +8,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -66,7 +65,7 @@ func TestMemoryWatchReportsExpiryOnManualClock(t *testing.T) {
 		"embedded": struct{ *leasetest.ManualClock }{newClock()},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				store := leasetest.NewMemory(clock)
 				updates := follow(t, store, lease.WatchRequest{})
 				<-updates
@@ -86,7 +85,7 @@ func TestMemoryWatchReportsExpiryOnManualClock(t *testing.T) {
 }
 
 func TestMemoryWatchReportsExpiryOnSystemClock(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		store := leasetest.NewMemory(lease.NewSystemClock())
 		updates := follow(t, store, lease.WatchRequest{})
 		<-updates
@@ -110,7 +109,7 @@ func (c customClock) Monotonic() time.Duration { return c.manual.Monotonic() }
 func (c customClock) Wall() time.Time          { return c.manual.Wall() }
 
 func TestMemoryWatchPollsCustomClock(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		clock := customClock{newClock()}
 		store := leasetest.NewMemory(clock)
 		updates := follow(t, store, lease.WatchRequest{})
@@ -128,7 +127,7 @@ func TestMemoryWatchPollsCustomClock(t *testing.T) {
 
 // With no lease held, a watch wakes only to report its position.
 func TestMemoryWatchReportsPositionWhenIdle(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		store := leasetest.NewMemory(lease.NewSystemClock())
 		updates := follow(t, store, lease.WatchRequest{})
 		first, start := <-updates, time.Now()
@@ -144,7 +143,7 @@ func TestMemoryWatchReportsPositionWhenIdle(t *testing.T) {
 }
 
 func TestMemoryWatchEndsWithContext(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		start := time.Now()

@@ -3,11 +3,11 @@ package leasetest_test
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -31,7 +31,7 @@ func (c *countdownContext) Err() error {
 // A waiter's context is canceled right after the store's first check of it, then after the second, and so on. Whenever
 // that happens, the waiter must leave the queue, so the next waiter finds itself at position 1.
 func TestMemoryCanceledWaiterLeavesQueue(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		for calls := 1; calls <= 6; calls++ {
 			store := leasetest.NewMemory(newClock())
 			acquire(t, store, "k")

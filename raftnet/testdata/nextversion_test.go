@@ -9,7 +9,7 @@ package raftnet_test
 // retire-after-ms pretend to be new. So in this file, fsm.EntryVersion is the next version, and
 // fsm.EntryVersion-1 the old one, with which each cluster starts.
 //
-// The helpers are those of the other tests of raftnet. bubble.Test simulates time, so sleeps cost nothing.
+// The helpers are those of the other tests of raftnet. synctest.Test simulates time, so sleeps cost nothing.
 
 import (
 	"bytes"
@@ -18,6 +18,7 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -26,7 +27,6 @@ import (
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/internal/protocol"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
 )
@@ -86,7 +86,7 @@ func useNextVersion(m *member) map[string]error {
 
 // The requests are rejected while n2 has the old binary. After its upgrade they succeed, even on a new leader.
 func TestNextVersionWaitsForAllMembers(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var u upgrading
 		c := openClusterWith(t, 3, u.configure)
 		defer c.close()
@@ -112,7 +112,7 @@ func TestNextVersionWaitsForAllMembers(t *testing.T) {
 // The version is one of the cluster's settings, which a node learns from the log. A leader that has not applied
 // any entry cannot know whether a request is supported, so it must respond "unavailable", which clients retry.
 func TestNextVersionIsUnavailableUntilSettingsAreLoaded(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var resume func()
 		c := openClusterWith(t, 1, func(cfg *raftnet.Config) {
 			// Block writes to the log until resume is called. Votes go to the underlying store, which does not block, so the
@@ -145,7 +145,7 @@ func TestNextVersionIsUnavailableUntilSettingsAreLoaded(t *testing.T) {
 //
 // If the leader raised the version at step 3, the new member could not read the log.
 func TestNextVersionIsNotRaisedWhileANodeIsAdded(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var u upgrading
 		c := openClusterWith(t, 1, u.configure)
 		defer c.close()
@@ -166,7 +166,7 @@ func TestNextVersionIsNotRaisedWhileANodeIsAdded(t *testing.T) {
 // leases. That must be the full hour, not what remains of it after 5 s. The loop takes one backup before the
 // upgrade, and one after it.
 func TestNextVersionKeepsTheLongestTTL(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var u upgrading
 		c := openClusterWith(t, 1, u.configure)
 		defer c.close()

@@ -12,13 +12,12 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/base/flow"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // Each client, or "flow", has a number of slots for each kind of call. Here two clients exceed one limit after another,
 // while their earlier calls stay in progress. So the counts also show that kinds and clients do not share slots.
 func TestFlowLimitersLimitEachKind(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := NewFlowLimiters(NewThrottledCalls())
 		// admitted starts n calls that block until the test ends, and counts those that reach the handler.
 		admitted := func(n int, client, method string, request any) int {

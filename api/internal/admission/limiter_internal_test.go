@@ -10,7 +10,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -37,7 +36,7 @@ func mustAcquire(t *testing.T, lim *limiter, client string, weight int) (done fu
 // One flow fills its slots and its queue. Another flow is unaffected. One freed slot then passes through the
 // queue in order.
 func TestLimiterQueuesPerFlow(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		lim := newLimiter(slots, waiting, 0, NewThrottledCalls().WithLabelValues("test"))
 		var busy []func()
 		for range slots {
@@ -75,7 +74,7 @@ func TestLimiterQueuesPerFlow(t *testing.T) {
 // A request that needs more slots than exist waits until all are free, and a later small one does not overtake
 // it.
 func TestLimiterAdmitsOversizedRequestInOrder(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		lim := newLimiter(slots, waiting, 0, NewThrottledCalls().WithLabelValues("test"))
 		small := mustAcquire(t, lim, "c", 1)
 		var served []string
@@ -105,7 +104,7 @@ func TestLimiterAdmitsOversizedRequestInOrder(t *testing.T) {
 }
 
 func TestLimiterCancellationFreesSlot(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		lim := newLimiter(slots, waiting, 0, NewThrottledCalls().WithLabelValues("test"))
 		busy := mustAcquire(t, lim, "c", slots)
 		cause := errors.New("gone")

@@ -5,11 +5,10 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // endlessConn fills every read.
@@ -99,7 +98,7 @@ func TestPacedReadPausesBusyFlowOnSaturatedNode(t *testing.T) {
 		scenario := busy
 		c.change(&scenario)
 		for _, renewed := range []string{"session", "lease"} {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				require.Equal(t, c.want, scenario.timeRead(t, renewed), "%s, renewing a %s", name, renewed)
 			})
 		}

@@ -3,6 +3,7 @@ package admission_test
 import (
 	"strconv"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -11,7 +12,6 @@ import (
 	"github.com/leasenode/leasenode/api/internal/admission"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/server/access"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -34,7 +34,7 @@ func drain(request func() error) (n int, err error) {
 // burst must be admitted each time: in the second round, because that delay refills the whole token bucket, and in the
 // third, because a changed quota applies immediately.
 func TestQuotaLimitsRequestRate(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		q := access.IdentityQuota{RequestsPerSecond: 10}
 		l := limiter(&q)
 		for _, burst := range []int{5, 5, 20} {
@@ -51,7 +51,7 @@ func TestQuotaLimitsRequestRate(t *testing.T) {
 // A client waits for a key with a series of overlapping "polls". Rejecting one would cost the client its place in the
 // queue, so they do not count toward its quota, here one request per second.
 func TestQuotaExemptsOverlappingPolls(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		l := limiter(&access.IdentityQuota{RequestsPerSecond: 1, Burst: 1})
 		endPrevious := func() {}
 		poll := func() error { // begins a poll, and then ends the previous poll

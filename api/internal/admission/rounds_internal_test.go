@@ -8,8 +8,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // slowRounds returns limiters that start four connections per second.
@@ -21,7 +19,7 @@ func slowRounds() *FlowLimiters {
 
 // 40 connections without a lease are waiting when 40 holders arrive. The holders overtake all but a few of them.
 func TestRoundsServeHoldersFirst(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		l := slowRounds()
 		turns := make([]Turn, 80)
 		for i := range turns {
@@ -52,7 +50,7 @@ func TestRoundsServeHoldersFirst(t *testing.T) {
 
 // TLS returns one record per read. A call and its cancellation must not end up in different rounds.
 func TestTurnCoversConsecutiveReads(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		l := slowRounds()
 		var turn Turn
 		began := time.Now()

@@ -13,7 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/api/internal/sendbudget"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -73,7 +72,7 @@ func fill(t *testing.T, conns []*sendbudget.Conn) []*sendbudget.Reservation {
 // Four requests wait for a full budget. A Reader, a connection that is known to read its messages, must be served
 // first. The other connections then take turns. A small message has space of its own, and does not wait at all.
 func TestBudgetServesReadersFirstThenRoundRobin(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		all := conns(t, 10)
 		full := fill(t, all[:7])
 		waiting := all[7:]
@@ -116,7 +115,7 @@ func TestBudgetServesReadersFirstThenRoundRobin(t *testing.T) {
 // The budget is full, but only connection 0 has an unread message. The other reservations have not been sent
 // yet. When the eighth connection has to wait, only connection 0 may be closed.
 func TestBudgetClosesOnlyStalledConnections(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		all := conns(t, 8)
 		full := fill(t, all[:7])
 		unread := full[0].Message(make([]byte, largeBytes-sendbudget.OverheadBytes), time.Now())
@@ -144,7 +143,7 @@ func TestBudgetClosesOnlyStalledConnections(t *testing.T) {
 
 // A client's stalled connections delay no other client, and are evicted in favor of its active ones.
 func TestBudgetLimitsClientToHalf(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		all := connsOf(t, "many", "many", "many", "many", "many", "other")
 		full := fill(t, all[:4])
 		for _, r := range full[1:] { // the first is still being built
@@ -176,7 +175,7 @@ func TestBudgetLimitsClientToHalf(t *testing.T) {
 }
 
 func TestBudgetReserveTimesOut(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		all := conns(t, 8)
 		full := fill(t, all[:7])
 		want := large(sendbudget.Reader)
@@ -194,7 +193,7 @@ func TestBudgetReserveTimesOut(t *testing.T) {
 // Four connections fill the share of the address "@a", and then authenticate as "flooder". That must free the
 // share of the address, and use up that of the identity.
 func TestBudgetMovesConnectionToItsIdentity(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		all := connsOf(t, "@a", "@a", "@a", "@a", "@a", "flooder")
 		fill(t, all[:4])
 		for _, c := range all[:4] {

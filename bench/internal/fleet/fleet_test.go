@@ -8,13 +8,13 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/etcdmember"
 	"github.com/leasenode/leasenode/bench/internal/proc"
 	"github.com/leasenode/leasenode/bench/internal/suite"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/internal/test/proctest"
 )
@@ -136,7 +136,7 @@ func TestCapacity(t *testing.T) {
 		// More than a tenth of the leases are fenced.
 		{rejections: 1, fences: 50, wantOffered: initialOffer, wantErr: errCollapsed},
 	} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			quiet := suite.Options{Progress: io.Discard}
 			tr := trial{Suite: &Suite{ttl: 10 * time.Second, fillTimeout: 2 * time.Minute, Options: quiet}}
 			f := &tr.fleet

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -14,7 +15,6 @@ import (
 
 	"github.com/leasenode/leasenode/bench/internal/suite"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/memdir"
 )
 
@@ -68,7 +68,7 @@ func TestLagOfAFifthOfARenewalIsVoid(t *testing.T) {
 }
 
 func TestFleetThatIsNotAdmittedDoesNotFit(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		r := &rig{Suite: &Suite{}, search: &search{timing: proxyTiming()}, replicas: make([]replica, 3)}
 		r.fleet.held.Store(2)
 		s := r.try(t.Context(), 3)
@@ -105,7 +105,7 @@ func (e *slowEtcd) Recv() (*pb.LeaseKeepAliveResponse, error) {
 }
 
 func TestEtcdReplicaFencesFromTheSend(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := &etcdReplica{fleet: &fleet{}, timing: proxyTiming()}
 		began := time.Now()
 		e.hold(t.Context(), &slowEtcd{}, etcdGrant{sent: began})

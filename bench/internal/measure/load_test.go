@@ -4,10 +4,10 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/measure"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // A Load first runs its clients for the time Warm, and then counts the calls that complete in its Window. These tests
@@ -20,7 +20,7 @@ func slowCall(d time.Duration) measure.Call {
 
 // Four clients with calls of 10 ms complete 400 calls in a second. Those of the warm-up do not count.
 func TestLoadCountsCallsCompletedInWindow(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		load := measure.Load{Clients: 4, Warm: 95 * time.Millisecond, Window: time.Second}
 		result, err := load.Run(t.Context(), slowCall(10*time.Millisecond))
 		if err != nil {
@@ -36,7 +36,7 @@ func TestLoadCountsCallsCompletedInWindow(t *testing.T) {
 }
 
 func TestLoadCountsUnits(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		load := measure.Load{Clients: 1, Warm: 5 * time.Millisecond, Window: 100 * time.Millisecond, Units: 1000}
 		result, _ := load.Run(t.Context(), slowCall(10*time.Millisecond))
 		if result.Units != 10_000 {
@@ -47,7 +47,7 @@ func TestLoadCountsUnits(t *testing.T) {
 
 // A call takes 4 s, so none completes in the window of 1 s. The window must stay open until the first one does.
 func TestLoadExtendsWindowDuringStall(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		// As on a real clock, the window closes slightly after the call returns.
 		load := measure.Load{Clients: 1, Window: time.Second, AtEdge: func() { time.Sleep(time.Millisecond) }}
 		result, err := load.Run(t.Context(), slowCall(4*time.Second))
@@ -58,7 +58,7 @@ func TestLoadExtendsWindowDuringStall(t *testing.T) {
 }
 
 func TestLoadCountsFailures(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		broken := errors.New("broken")
 		result, err := measure.Load{Clients: 1, Window: 10 * time.Millisecond}.Run(t.Context(), func(context.Context, int) error { return broken })
 		if err != nil || result.Units != 0 || result.Rate() != 0 || !errors.Is(result.FirstFailure, broken) {
@@ -71,7 +71,7 @@ func TestLoadCountsFailures(t *testing.T) {
 }
 
 func TestLoadCancelsBlockedCalls(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		result, err := measure.Load{Clients: 3, Window: time.Second, End: measure.Cancel}.Run(t.Context(), func(ctx context.Context, _ int) error {
 			<-ctx.Done()
 			return ctx.Err()
@@ -83,7 +83,7 @@ func TestLoadCancelsBlockedCalls(t *testing.T) {
 }
 
 func TestLoadStopsWithItsContext(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		began := time.Now()
@@ -95,7 +95,7 @@ func TestLoadStopsWithItsContext(t *testing.T) {
 }
 
 func TestLoadReportsWindowEdges(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
 		var edges []time.Duration
 		load := measure.Load{Clients: 1, Warm: time.Second, Window: 2 * time.Second, AtEdge: func() { edges = append(edges, time.Since(began)) }}

@@ -9,12 +9,12 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/report"
 	"github.com/leasenode/leasenode/bench/internal/sqliteapp"
 	"github.com/leasenode/leasenode/bench/internal/sut"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 func startTestLink(t *testing.T, handler http.HandlerFunc) *s3Link {
@@ -99,7 +99,7 @@ func TestRoundTripsCountConcurrentCallsOnce(t *testing.T) {
 func TestPaceLimitsEachConnectionAndTheTotal(t *testing.T) {
 	body := make([]byte, 10*bytesPerMB)
 	for connections, want := range map[int]time.Duration{1: 200, 4: 200, 8: 400} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			shared, began := pace{rate: totalRate}, time.Now()
 			err := each(connections, func(int) error {
 				_, err := io.Copy(io.Discard, shared.limit(bytes.NewReader(body)))

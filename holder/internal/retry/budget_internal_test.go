@@ -5,11 +5,10 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
-
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // spend lets one caller for each priority take tokens for d, and returns how many each got.
@@ -42,7 +41,7 @@ func TestBucketPausesGrowWithTheOutage(t *testing.T) {
 }
 
 func TestBudgetFavorsUrgentCallersWithoutStarvingOthers(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		got := spend(NewBudget(), 1000*time.Second, Urgent, Urgent, Normal, Spare)
 		assert.InDelta(t, 750, got[0]+got[1], 40, "urgent")
 		assert.InDelta(t, 250, got[2], 20, "normal")
@@ -51,7 +50,7 @@ func TestBudgetFavorsUrgentCallersWithoutStarvingOthers(t *testing.T) {
 }
 
 func TestSpareCallersLeaveTheBurst(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		b := NewBudget()
 		assert.InDelta(t, 60+spareTokens, spend(b, time.Minute, Spare)[0], 2)
 		assert.GreaterOrEqual(t, spend(b, 300*time.Millisecond, Normal)[0], 5)
@@ -59,7 +58,7 @@ func TestSpareCallersLeaveTheBurst(t *testing.T) {
 }
 
 func TestBacklogDrainsOnceRetriesSucceed(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		b := NewBudget()
 		spend(b, time.Minute, Urgent)
 		began := time.Now()
@@ -82,7 +81,7 @@ func TestBacklogDrainsOnceRetriesSucceed(t *testing.T) {
 }
 
 func TestClosedBudgetBlocksNobody(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		b := NewBudget()
 		spend(b, time.Minute, Urgent)
 		waiting := b.Request(Spare)

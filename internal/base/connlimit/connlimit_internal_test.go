@@ -11,8 +11,6 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
-
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // pipeListener is a listener of in-memory connections with chosen remote addresses.
@@ -48,7 +46,7 @@ func (p pipeListener) connect(host string) net.Conn {
 // but stay open for rejectionTime. 4 is closed immediately, because only two may linger like that. Another
 // address is unaffected.
 func TestConnectionsAreLimitedPerAddress(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const perAddress = 2
 		p := pipeListener{conns: make(chan net.Conn)}
 		accepted := make(chan net.Conn, 10)
@@ -106,7 +104,7 @@ func TestConnectionsAreLimitedPerAddress(t *testing.T) {
 // Of 1,024 descriptors, the API port gets 448, the peer port 256 and the metrics port 64. On each port, the
 // first address that floods it gets three quarters, and the second the rest.
 func TestConnectionsLeaveDescriptorsForStorage(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		limiter, err := New(Config{
 			Descriptors: 1024,
 			PerClient:   2000,

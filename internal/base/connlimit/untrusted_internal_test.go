@@ -12,8 +12,6 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/stretchr/testify/require"
-
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // Callers without credentials must not be able to use up a node's CPU, for example with TLS handshakes. So until a
@@ -43,7 +41,7 @@ type testPort struct {
 
 // withPort runs test with a new port, and then checks that no connection, waiter or handshake slot has leaked.
 func withPort(t *testing.T, l limits, test func(*testPort)) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		p := &testPort{
 			T:     t,
 			pool:  newPool(l, hclog.NewNullLogger()),

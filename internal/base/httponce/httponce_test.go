@@ -22,7 +22,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/base/httponce"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // resetConn is a connection whose peer has stopped reading.
@@ -34,7 +33,7 @@ func (resetConn) Write([]byte) (int, error) { return 0, syscall.ECONNRESET }
 func TestSendPrefersResponseToFailedWrite(t *testing.T) {
 	for _, scheme := range []string{"http", "https"} {
 		t.Run(scheme, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				conn, peer := net.Pipe()
 				defer peer.Close()
 				dial := func(context.Context, string, string) (net.Conn, error) { return resetConn{conn}, nil }
@@ -99,7 +98,7 @@ func TestSendGivesEachRequestItsOwnResponse(t *testing.T) {
 
 // respondWith sends a request to a server that writes each part a moment after the previous one, and then waits.
 func respondWith(t *testing.T, parts ...string) (unsafeReuse bool, err error) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		conn, server := net.Pipe()
 		defer server.Close()
 		transport := httponce.NewTransport(&http.Transport{
@@ -135,7 +134,7 @@ func TestSendRejectsAnInvalidStatus(t *testing.T) {
 
 // The bubble fails if the dial is still blocked at its end.
 func TestDialEndsWithItsRequest(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 			<-ctx.Done()
 			return nil, ctx.Err()

@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/base/logqueue"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 type writerFunc func([]byte)
@@ -21,7 +20,7 @@ func (f writerFunc) Write(p []byte) (int, error) {
 }
 
 func TestBatchDelaysALineOnlyBriefly(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		writes := make(chan string, 10)
 		batch := logqueue.NewBatch(logqueue.NewWriter(writerFunc(func(p []byte) { writes <- string(p) }), nil))
 		for range 2 {
@@ -41,7 +40,7 @@ func TestBatchDelaysALineOnlyBriefly(t *testing.T) {
 
 func TestBatchDeliversOrCountsEachLine(t *testing.T) {
 	for _, size := range []int{10, 150, 4096, 5000} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			line, total := strings.Repeat("x", size-1)+"\n", 6<<20/size
 			resume := make(chan struct{})
 			var delivered, reported, longest int

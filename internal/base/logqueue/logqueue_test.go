@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/base/logqueue"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/logtest"
 )
 
@@ -28,7 +27,7 @@ func (p *blockingWriter) Write(b []byte) (int, error) {
 // The first record blocks the destination. Each level may queue 4 MiB, so two of the five large info records
 // fit, and the warning still does.
 func TestFullQueueDropsRecordsOfOneLevel(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		out := &blockingWriter{open: make(chan struct{})}
 		log := logqueue.New(slog.New(slog.NewTextHandler(out, nil)))
 		log.WithGroup("g").With("a", 1).Info("first")
@@ -59,7 +58,7 @@ level=INFO msg=last
 
 // Two loggers share a queue whose destination is blocked. Both flushes together must take one second.
 func TestFlushWaitsForBlockedHandlerOnce(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		log := logqueue.New(slog.New(logtest.Blocked(t.Context())))
 		shared := logqueue.New(log.Logger)
 		began := time.Now()
@@ -75,7 +74,7 @@ func TestFlushWaitsForBlockedHandlerOnce(t *testing.T) {
 
 func TestNilLoggerSendsOnlyWarningsToDefault(t *testing.T) {
 	defer slog.SetDefault(slog.Default())
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		out := &blockingWriter{open: make(chan struct{})}
 		slog.SetDefault(slog.New(slog.NewTextHandler(out, nil)))
 		log := logqueue.New(logqueue.New(nil).With("key", "k"))

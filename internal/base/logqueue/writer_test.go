@@ -7,14 +7,13 @@ import (
 	"testing/synctest"
 
 	"github.com/leasenode/leasenode/internal/base/logqueue"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // The first line blocks the destination. The queue then accepts lines until it has 4 MiB, and counts 400 extra
 // bytes for each: 10,460 empty lines, or 4 of 1 MiB. Three more are dropped.
 func TestWriterLimitsLinesAndBytes(t *testing.T) {
 	for line, fit := range map[string]int{"\n": 10460, strings.Repeat("x", 1<<20): 4} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			out := &blockingWriter{open: make(chan struct{})}
 			w := logqueue.NewWriter(out, func(dropped int) { fmt.Fprintln(out, "dropped", dropped) })
 			fmt.Fprintln(w, "first")

@@ -6,13 +6,13 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // renewal is a source whose files a test replaces.
@@ -104,7 +104,7 @@ func TestReloadKeepsTheCertificateThatWorks(t *testing.T) {
 		"chain's usage": {tlsfiles.Trusted(server), 0, nil, "incompatible key usage"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				ca := newCA(t)
 				r := newRenewal(t, ca, ca, c.check)
 				previous := r.leaf()
@@ -119,7 +119,7 @@ func TestReloadKeepsTheCertificateThatWorks(t *testing.T) {
 }
 
 func TestReloadAdoptsCertificateOnceItIsValid(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		ca := newCA(t)
 		r := newRenewal(t, ca, ca)
 		previous := r.leaf()
@@ -131,7 +131,7 @@ func TestReloadAdoptsCertificateOnceItIsValid(t *testing.T) {
 }
 
 func TestReloadAdoptsCertificateOnceItsCAArrives(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		former, revoked, next := newCA(t), newCA(t), newCA(t)
 		r := newRenewal(t, former, former, tlsfiles.Trusted(x509.ExtKeyUsageClientAuth))
 		onlyFormer := r.Client().RootCAs
@@ -152,7 +152,7 @@ func TestReloadAdoptsCertificateOnceItsCAArrives(t *testing.T) {
 
 // The other side has a CA that this one lacks. The certificate would otherwise never be renewed.
 func TestReloadIgnoresCheckThatNeverPassed(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		issuer := newCA(t)
 		r := newRenewal(t, issuer, newCA(t), tlsfiles.Trusted(x509.ExtKeyUsageServerAuth))
 		previous := r.leaf()
@@ -163,7 +163,7 @@ func TestReloadIgnoresCheckThatNeverPassed(t *testing.T) {
 }
 
 func TestReloadNeverPrefersAnExpiredCertificate(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		ca := newCA(t)
 		r := newRenewal(t, ca, ca, tlsfiles.Names("a"))
 		previous := r.leaf()

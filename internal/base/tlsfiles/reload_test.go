@@ -6,19 +6,19 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // A source normally reads a file again only if its size or modification time changes. After a failed read, it must keep
 // retrying, because a repair may change neither. Meanwhile it is "stale", and keeps the previous certificates.
 func TestFailedReloadIsRetried(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		now := time.Now()
 		ca := filepath.Join(dir, certs.CAFile)

@@ -9,20 +9,20 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // A client begins a handshake while its CA is trusted, but sends its certificate only after that CA has been replaced.
 // The server must fail the handshake itself. Closing the connection afterward would be too late, because the client
 // can send a request together with its certificate.
 func TestHandshakeRejectsConcurrentlyRemovedCA(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		otherCADir := t.TempDir()
 		now := time.Now()

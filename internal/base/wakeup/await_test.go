@@ -3,12 +3,12 @@ package wakeup_test
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 
 	"github.com/leasenode/leasenode/internal/base/wakeup"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 func TestAwaitPrefersTheEndedContext(t *testing.T) {
@@ -23,7 +23,7 @@ func TestAwaitPrefersTheEndedContext(t *testing.T) {
 }
 
 func TestSleepEndsWithItsContext(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		defer cancel()

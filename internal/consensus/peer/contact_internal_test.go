@@ -8,12 +8,12 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/logtest"
 )
 
@@ -24,7 +24,7 @@ import (
 // n1 reports its progress to n2 every contactInterval. Five reports in a row must need only one connection. When n2 has
 // closed that, the next five must need one more.
 func TestProgressReportsReuseConnection(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n1, n2 := offlinePair(t)
 		require.NoError(t, n2.acceptHandshake(n1.newHandshake(PurposeProbe)))
 		var applied atomic.Uint64
@@ -77,7 +77,7 @@ func TestContactWaitsBrieflyBeyondAQuorum(t *testing.T) {
 		"no quorum":      {n2: never, n3: late, want: DefaultTimeout * 3 / 5},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				n1 := offlinePort(t, t.TempDir(), "n1")
 				n2 := offlinePort(t, t.TempDir(), "n2")
 				n3 := offlinePort(t, t.TempDir(), "n3")
@@ -161,7 +161,7 @@ func TestContactRetriesWhileItWaitsForAQuorum(t *testing.T) {
 		"n2 becomes silent": {retryTakes: time.Hour, want: DefaultTimeout * 3 / 5},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				ports := scriptedPorts(t, 3, func(id string, at time.Duration) (time.Duration, bool) {
 					if id == "n3" {
 						return time.Hour, false
@@ -181,7 +181,7 @@ func TestContactRetriesWhileItWaitsForAQuorum(t *testing.T) {
 
 // n1 has moved, so every retry includes n2, the only one of four members that is not silent.
 func TestContactDoesNotWarnAboutHealthyMember(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n1 := scriptedPorts(t, 5, func(id string, _ time.Duration) (time.Duration, bool) {
 			if id == "n2" {
 				return time.Millisecond, true
@@ -200,7 +200,7 @@ func TestContactDoesNotWarnAboutHealthyMember(t *testing.T) {
 
 // The witness n3 refuses the first dial, and responds to the retry only after n1 has stopped waiting.
 func TestContactAcceptsLateResponseToARetry(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const witnessTakes = contactInterval * 3 / 4
 		ports := scriptedPorts(t, 3, func(id string, at time.Duration) (time.Duration, bool) {
 			if id == "n2" {
@@ -220,7 +220,7 @@ func TestContactAcceptsLateResponseToARetry(t *testing.T) {
 // The witness n2 has moved, and responds just before the handshake timeout. n1 accepts that response only after a dial
 // of n2's previous address, which is silent. It must not vote meanwhile.
 func TestContactVerifiesResponseBeyondTheTimeout(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n1 := offlinePort(t, t.TempDir(), "n1")
 		n2 := offlinePort(t, t.TempDir(), "n2")
 		table := tableOf(n1, n2, offlinePort(t, t.TempDir(), "n3"))

@@ -11,12 +11,12 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/state/setting"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/golden"
 )
 
@@ -103,7 +103,7 @@ func TestGoldenHandshakes(t *testing.T) {
 // The file has what the accepting side sends: an acknowledgment of a call, and a response. For raft, keepalives then
 // precede a slow response.
 func TestGoldenFramesAndKeepalives(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		dialed, raw := net.Pipe()
 		var wire bytes.Buffer
 		var dialer sync.WaitGroup

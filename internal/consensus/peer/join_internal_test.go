@@ -5,11 +5,10 @@ import (
 	"net"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // n2 has lost its disk, and has found its cluster. n1 is at either its configured or its recorded address, and the
@@ -17,7 +16,7 @@ import (
 func TestJoinAsksConfiguredAndRecordedAddresses(t *testing.T) {
 	for current, stale := range map[string]string{"configured:1": "recorded:1", "recorded:1": "configured:1"} {
 		t.Run(current, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				n1, _ := offlinePair(t)
 				found := n1.membership()
 				found.Members = Table{{ID: "n1", Addr: "recorded:1"}}

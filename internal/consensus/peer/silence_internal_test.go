@@ -9,14 +9,13 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // A firewall can drop a connection without a reset. So when a connection falls silent, the port probes the peer on a
@@ -70,7 +69,7 @@ func (c heldConn) Write(b []byte) (int, error) {
 }
 
 func withFaultyLink(t *testing.T, test func(*testing.T, *faultyLink)) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		l := &faultyLink{ctx: ctx}
 		l.n1, l.n2 = offlinePair(t)

@@ -9,9 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
-
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // A fixed timeout cannot tell a large raft request on a slow link from a dead peer. So while a request arrives or is
@@ -31,7 +30,7 @@ type raftConns struct {
 }
 
 func withRaftConns(t *testing.T, test func(*testing.T, *raftConns)) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		dialed, accepted := net.Pipe()
 		c := &raftConns{}
 		c.receiver = &receiverConn{

@@ -8,11 +8,11 @@ import (
 	"path/filepath"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/memdir"
 )
 
@@ -69,7 +69,7 @@ func (r *witnessRig) requireWaiting(result <-chan error, reason string) {
 
 // n1 and n2 are a quorum, but only n3 knows of the rollback.
 func TestWitnessIsAwaitedAfterARestart(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		r := newWitnessRig(t)
 		require.NoError(t, r.n3.cfg.Identity.setLastStart("n1", LastStart{StartCount: 99}))
 		require.ErrorAs(t, r.n1.acceptProbeFrom(r.n3), new(*RolledBackError))
@@ -96,7 +96,7 @@ func TestWitnessIsRecordedInEveryState(t *testing.T) {
 			"duplicate":   func(h *Handshake) { h.Rejection = duplicateProcess },
 		} {
 			t.Run(state+", "+evidence, func(t *testing.T) {
-				bubble.Test(t, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
 					r := newWitnessRig(t)
 					added := sponsor(t, r.n1, "n4") // its raft ID is not its name
 					prepare(r)
@@ -117,7 +117,7 @@ func TestWitnessIsRecordedInEveryState(t *testing.T) {
 
 // Copies of n2 and n3 have reported n1, the second when n1 was already stopping. The real members clear that.
 func TestWitnessesEachWithdrawTheirReport(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		r := newWitnessRig(t)
 		r.report(r.n2)
 		r.report(r.n3)
@@ -157,7 +157,7 @@ func TestWitnessIsClearedOnlyByItsOwnAcceptance(t *testing.T) {
 }
 
 func TestWitnessThatWasReplacedNeedsAnOperator(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		r := newWitnessRig(t)
 		r.report(r.n3)
 		replacement := offlinePort(t, t.TempDir(), "n3")

@@ -18,7 +18,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 )
@@ -328,7 +327,7 @@ func TestFailStopWithConcurrentCalls(t *testing.T) {
 // A write that is in progress when another call fails is not acknowledged, and no call returns
 // the failure before OnFailure has returned.
 func TestFailStopCallsOnFailureFirst(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		unblock := make(chan struct{})
 		hang := make(chan struct{})
 		inner := &slow{}
@@ -448,7 +447,7 @@ func TestDeletedLogFileStopsTheStores(t *testing.T) {
 		"replaced journal": {storage.JournalFile, replace},
 		"emptied journal":  {storage.JournalFile, empty},
 	} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			cfg := config(t, t.TempDir())
 			failures := make(chan error, 1)
 			cfg.OnFailure = func(err error) { failures <- err }

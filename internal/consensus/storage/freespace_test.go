@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -16,7 +17,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // A disk counts as full when its free space, which these tests fake with cfg.Free, is below the "reserve". The
@@ -38,7 +38,7 @@ const (
 // Below the reserve, new entries and snapshots are rejected, and so is deleting a suffix, which new entries
 // would follow. Votes and deleting a prefix still work.
 func TestFullDiskRejectsOnlyGrowth(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var free atomic.Uint64
 		free.Store(plenty)
 		dir := t.TempDir()
@@ -97,7 +97,7 @@ func TestFullDiskRejectsOnlyGrowth(t *testing.T) {
 // raft deletes conflicting entries, and the disk fills up before it stores their replacements. That one write must
 // succeed, or raft would continue as if the deleted entries still existed.
 func TestFullDiskAcceptsReplacementEntries(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var free atomic.Uint64
 		free.Store(defaultFreeBytes)
 		cfg := config(t, t.TempDir())
@@ -128,7 +128,7 @@ func TestFullDiskAcceptsOnlyALeadersConfiguration(t *testing.T) {
 		"leader's command":         {leads: true, types: []raft.LogType{raft.LogCommand}},
 		"configuration in a batch": {leads: true, types: []raft.LogType{raft.LogConfiguration, raft.LogCommand}},
 	} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			var free atomic.Uint64
 			free.Store(defaultFreeBytes)
 			cfg := config(t, t.TempDir())
@@ -156,7 +156,7 @@ func TestFullDiskAcceptsOnlyALeadersConfiguration(t *testing.T) {
 // No time passes on the fake clock, so no periodic check of the disk runs. The stores must count the written bytes
 // themselves, and stop near 3 MiB: the 4 MiB of the disk, less the reserve.
 func TestReserveHoldsDuringWriteBurst(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var written atomic.Uint64
 		cfg := config(t, t.TempDir())
 		cfg.Reserve = 1 * mib
@@ -194,7 +194,7 @@ func TestReserveGrowsWithBatchSize(t *testing.T) {
 
 // The ballast file of 4 MiB is deleted when less than 2 MiB are free. It returns only well above the reserve.
 func TestBallastIsDeletedAndRecreated(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var free atomic.Uint64
 		free.Store(plenty)
 		cfg := config(t, t.TempDir())
@@ -224,7 +224,7 @@ func TestBallastIsDeletedAndRecreated(t *testing.T) {
 // The disk has no space while the ballast exists, and then as much as free says. In turn: deleting the ballast is
 // enough, the disk stays full, and space appears after 10 s.
 func TestWaitForSpace(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var free atomic.Uint64
 		cfg := config(t, t.TempDir())
 		path := filepath.Join(cfg.Dir, storage.BallastFile)
@@ -257,7 +257,7 @@ func TestWaitForSpace(t *testing.T) {
 }
 
 func TestWaitForSpaceWarnsOnceAfterDeletingTheBallast(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var logged strings.Builder
 		cfg := config(t, t.TempDir())
 		cfg.Logger = hclog.New(&hclog.LoggerOptions{Output: &logged})

@@ -18,7 +18,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/internal/test/memdir"
 )
@@ -165,7 +164,7 @@ func (f faultyMove) Move() error { return f.move() }
 // Nothing is written after the move has begun, so no later write can be what notices its fault.
 func TestFaultOfAMoveStopsTheNode(t *testing.T) {
 	for _, hangs := range []bool{false, true} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			stopped := make(chan error, 1)
 			resume := make(chan struct{})
 			cfg := config(t, memdir.New(t))
@@ -195,7 +194,7 @@ func TestFaultOfAMoveStopsTheNode(t *testing.T) {
 }
 
 func TestMoveThatFailsDuringCloseIsReported(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		cfg := config(t, memdir.New(t))
 		cfg.OnFailure = func(error) {}
 		cfg.Wrap = func(m storage.Backend) storage.Backend {
@@ -215,7 +214,7 @@ func TestMoveThatFailsDuringCloseIsReported(t *testing.T) {
 
 // A move needs space, and a vote does not.
 func TestFullDiskPostponesMoves(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		cfg := config(t, memdir.New(t))
 		cfg.Free = func(string) (uint64, error) { return 0, nil }
 		cfg.Wrap = func(m storage.Backend) storage.Backend {

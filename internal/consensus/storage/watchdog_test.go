@@ -16,7 +16,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/storage"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/memdir"
 )
 
@@ -110,7 +109,7 @@ func (p *slowStorage) hangFor(t *testing.T, d time.Duration) time.Duration {
 // Slow writes do not fire the watchdog, even if they take 59 s each. One that hangs for over a minute does.
 func TestWatchdogFiresAfterOneMinute(t *testing.T) {
 	for _, isLeader := range []bool{false, true} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			p := openSlow(t, nil)
 			p.isLeader.Store(isLeader)
 			for _, delay := range []time.Duration{500 * time.Millisecond, 8 * time.Second, 59 * time.Second} {
@@ -130,7 +129,7 @@ func TestWatchdogFiresAfterOneMinute(t *testing.T) {
 // counts its own wake-ups instead of reading the clock. The test simulates a pause by sending no wake-ups. The metric
 // does use the clock, and must show 5 × 90 s.
 func TestWatchdogIgnoresProcessPause(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		wakeUps := make(chan time.Time)
 		wake := func() {
 			wakeUps <- time.Now()
@@ -166,7 +165,7 @@ func TestWatchdogIgnoresProcessPause(t *testing.T) {
 // If the log file is on the hung disk, logging blocks too, and the watchdog must still fire. Here the logger blocks on
 // a pipe that the test reads only at the end.
 func TestWatchdogFiresWithBlockedLogger(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		stuck, written := io.Pipe()
 		p := openSlow(t, func(cfg *storage.Config) {
 			cfg.Logger = hclog.New(&hclog.LoggerOptions{Output: written})
@@ -226,7 +225,7 @@ func metricValue(t *testing.T, cfg storage.Config, name, label string) float64 {
 }
 
 func TestWatchdogLogsStalls(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		p := openSlow(t, func(c *storage.Config) { c.Logger = hclog.New(&hclog.LoggerOptions{Output: &log}) })
 		defer closeStores(t, p.Stores)

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -18,7 +19,6 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/streampb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -134,7 +134,7 @@ func TestStreamErrorMatchesUnaryError(t *testing.T) {
 // The first call is sent and times out, so its outcome is unknown. The second has expired before it is sent.
 // The third succeeds. The first must be canceled: a server that resumes after a pause would give it its whole timeout.
 func TestCallDeadline(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := &fakeServer{stream: func(s *fakeServer, stream bidi) error {
 			if _, err := s.receive(stream); err != nil { // never replied to
 				return err
@@ -170,7 +170,7 @@ func TestCallDeadline(t *testing.T) {
 // The server reads nothing for 1 s, so most of 400 large calls wait in the client's queue. Of their timeout of 3 s, the
 // server must be given only the remaining 2 s.
 func TestTimeInTheSendQueueCountsAgainstTheTimeout(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := &fakeServer{stream: func(s *fakeServer, stream bidi) error {
 			time.Sleep(time.Second) // the window of the stream fills up
 			return replyToAll(s, stream)

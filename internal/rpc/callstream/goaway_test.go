@@ -7,6 +7,7 @@ import (
 	"net"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -17,14 +18,13 @@ import (
 
 	"github.com/leasenode/leasenode/internal/rpc/callstream"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
 // The server shuts down just as a stream opens. The call must fail immediately, so that the caller can
 // try another node.
 func TestStreamFailsOnGoAway(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		listener := bufconn.Listen(64 << 10)
 		var serving sync.WaitGroup
 		defer serving.Wait()

@@ -24,7 +24,6 @@ import (
 	"github.com/leasenode/leasenode/internal/rpc/callstream"
 	"github.com/leasenode/leasenode/internal/rpc/streampb"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -124,7 +123,7 @@ func runInBubble(t *testing.T, s *fakeServer) (*server, *callstream.Conn) {
 // Every 5 s, a stream checks whether it has had a call since the previous check, and closes if not. Rounds of calls
 // that are 10 s apart therefore arrive just as it closes. Each call must still be executed exactly once.
 func TestCallRacesWithIdleClose(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const rounds, callers = 300, 4
 		s := &fakeServer{stream: replyToAll}
 		_, conn := runInBubble(t, s)
@@ -154,7 +153,7 @@ func TestCallRacesWithIdleClose(t *testing.T) {
 // Calls to a paused server return by their deadline. One reported as not applied must not be executed
 // when the server resumes.
 func TestPausedServerOutcomes(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := &fakeServer{stream: replyToAll}
 		server, conn := runInBubble(t, s)
 		if _, err := renew(t.Context(), conn, "before"); err != nil {
@@ -223,7 +222,7 @@ func callUntilTimeout(t *testing.T, conn grpc.ClientConnInterface) (notApplied, 
 // A call without a deadline fails when the paused server misses a keepalive ping. The client pings after 10 s of
 // silence, and waits for 3 s. The next call then needs a second stream.
 func TestPausedServerFailsKeepalive(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := &fakeServer{stream: replyToAll}
 		server, conn := runInBubble(t, s)
 		if _, err := renew(t.Context(), conn, "before"); err != nil {
@@ -250,7 +249,7 @@ func TestPausedServerFailsKeepalive(t *testing.T) {
 // The server keeps each idle stream open after the client has closed its side. The client must cancel it within
 // the 30 s between calls.
 func TestStreamIsCanceledIfServerIgnoresClose(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := &fakeServer{stream: func(s *fakeServer, stream bidi) error {
 			err := replyToAll(s, stream)
 			<-stream.Context().Done()
@@ -270,7 +269,7 @@ func TestStreamIsCanceledIfServerIgnoresClose(t *testing.T) {
 }
 
 func TestIdleStreamIsClosed(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := &fakeServer{stream: replyToAll}
 		_, conn := runInBubble(t, s)
 		for _, pause := range []int{0, 4, 4, 4, 4, 11} { // a stream closes after 5 to 10 s without calls
@@ -291,7 +290,7 @@ func TestUnauthenticatedCallsShareOneRejection(t *testing.T) {
 	denied := status.Error(codes.Unauthenticated, "wrong token")
 	// want is the server's response to a unary call, and unary is how many of those it must receive.
 	for want, unary := range map[error]int{denied: 1, nil: 20} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			s := &fakeServer{renewErr: want, stream: func(*fakeServer, bidi) error {
 				time.Sleep(time.Second) // all calls join the stream
 				return denied

@@ -13,7 +13,6 @@ import (
 
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/internal/rpc/streampb"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // A call stream carries many calls over one gRPC stream. Each call has an ID, which its reply repeats. These tests
@@ -67,7 +66,7 @@ func nextReply(c *serverCalls) *streampb.Reply {
 // Each ID is used for a call that returns immediately, and then for one that blocks until it is canceled. The
 // cleanup after the first call must not remove the cancel function of the second, which has the same ID.
 func TestIDIsReusableAfterReply(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) { // virtual time, so no call times out
+	synctest.Test(t, func(t *testing.T) { // virtual time, so no call times out
 		c, ctx := newTestCalls(t)
 		for id := range uint64(3000) {
 			c.receive(ctx, &streampb.Call{Id: id, Method: streampb.Method_METHOD_RENEW}, time.Now())
@@ -91,7 +90,7 @@ func TestIDIsReusableAfterReply(t *testing.T) {
 // A burst of 50 concurrent calls leaves 50 idle workers. When the stream then carries only one call per second, as for
 // the renewals of a session, the surplus workers must exit.
 func TestIdleWorkersExitAfterBurst(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const burst = 50
 		c, ctx := newTestCalls(t)
 		for id := range uint64(burst) {

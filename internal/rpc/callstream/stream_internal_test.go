@@ -10,7 +10,6 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/leasenode/leasenode/internal/rpc/streampb"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // A stream carries many calls, in batches. s.add queues a call, s.takeBatch returns the next message to send, or nil,
@@ -119,7 +118,7 @@ func (s *slowStream) Recv() (*streampb.ReplyBatch, error) {
 }
 
 func TestCloseWaitsForStreams(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		grpcConn, err := grpc.NewClient("passthrough:///n1", grpc.WithTransportCredentials(insecure.NewCredentials()))
 		require.NoError(t, err)
 		conn := Over(grpcConn)

@@ -13,7 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/api/leasepb"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // pipeListener is a listener whose connections are in memory, so that they work in a bubble.
@@ -54,17 +53,17 @@ func dial(t *testing.T, handler http.Handler) net.Conn {
 func TestSlowClientsTimeOut(t *testing.T) {
 	for _, request := range []string{"POST /v1/renew", "POST /v1/renew?key=k", "GET /v1/watch", "GET /openapi.json"} {
 		t.Run("sends no body: "+request, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) { testMissingBody(t, request) })
+			synctest.Test(t, func(t *testing.T) { testMissingBody(t, request) })
 		})
 	}
 	t.Run("unfinished large bodies", func(t *testing.T) {
-		bubble.Test(t, testUnfinishedLargeBodies)
+		synctest.Test(t, testUnfinishedLargeBodies)
 	})
 	t.Run("idle connection is reused", func(t *testing.T) {
-		bubble.Test(t, testIdleConnectionIsReused)
+		synctest.Test(t, testIdleConnectionIsReused)
 	})
 	t.Run("unread response", func(t *testing.T) {
-		bubble.Test(t, testUnreadResponse)
+		synctest.Test(t, testUnreadResponse)
 	})
 }
 

@@ -7,10 +7,10 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/leasenode/leasenode/internal/protocol"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/conformance"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -36,7 +36,7 @@ func subject(wrap func(lease.Store) lease.Store) conformance.Subject {
 func healthy(s lease.Store) lease.Store { return s }
 
 func TestMemoryConforms(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := subject(healthy)
 		for range 2 { // the second run starts with a non-empty store
 			for _, failure := range conformance.Run(t.Context(), s) {
@@ -49,7 +49,7 @@ func TestMemoryConforms(t *testing.T) {
 // conforms runs the checks against a wrapped store. Waits use virtual time.
 func conforms(t *testing.T, wrap func(lease.Store) lease.Store) {
 	t.Helper()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		for _, failure := range conformance.Run(t.Context(), subject(wrap)) {
 			t.Errorf("%s: %v", failure.Check, failure.Err)
 		}
@@ -132,7 +132,7 @@ func runOnly(t *testing.T, s conformance.Subject, names []string) (failures []co
 // failuresIn calls run in a bubble, and returns the checks that failed.
 func failuresIn(t *testing.T, run func(*testing.T) []conformance.Failure) map[string]bool {
 	failed := map[string]bool{}
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		for _, failure := range run(t) {
 			failed[failure.Check] = true
 		}
@@ -248,7 +248,7 @@ func watchSubject(wrap func(lease.Watcher) lease.Watcher) conformance.Subject {
 }
 
 func TestMemoryConformsAsAWatcher(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := watchSubject(func(w lease.Watcher) lease.Watcher { return w })
 		for range 2 { // the second run starts with a non-empty store
 			for _, failure := range conformance.RunWatch(t.Context(), s) {

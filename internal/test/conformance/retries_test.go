@@ -6,11 +6,11 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/conformance"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
@@ -74,7 +74,7 @@ const tolerateRetries, forbidRetries = true, false
 // runWithRetries runs a check against a store that retries the mutations selected by lost.
 func runWithRetries(t *testing.T, check conformance.Check, retries bool, lost func(mutation int) bool) (err error) {
 	t.Helper()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := watchSubject(func(w lease.Watcher) lease.Watcher { return w })
 		// Give the store a log entry. The watch checks need a position in its log, which an empty store lacks.
 		_, err = s.Store.Acquire(t.Context(), lease.AcquireRequest{Key: "before", Owner: "o", TTL: lease.MinTTL})
@@ -124,7 +124,7 @@ func TestChecksTolerateLateDuplicateRenewal(t *testing.T) {
 		return c.Name == "a batch has at most 1000 renewals"
 	})]
 	for _, retries := range []bool{true, false} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			s := subject(healthy)
 			inner, duplicated := s.Store, false
 			s.Retries = retries
@@ -170,7 +170,7 @@ func TestChecksDoNotMaskFaultsWithRetries(t *testing.T) {
 		}
 		const none, startOfSecondPhase = 0, 2 // the number of the mutation that is retried
 		for _, retried := range []int{none, startOfSecondPhase} {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				s := subject(healthy)
 				faultInjected := false
 				inner := s.Store
@@ -203,7 +203,7 @@ func TestBrokenStoresFailWithRetries(t *testing.T) {
 	for name, c := range brokenStores(t) {
 		t.Run(name, func(t *testing.T) {
 			var failed []string
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				s := subject(c.wrap)
 				s.Retries = true
 				for _, failure := range conformance.Run(t.Context(), s) {

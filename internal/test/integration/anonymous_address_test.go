@@ -8,11 +8,11 @@ import (
 	"net"
 	"net/http"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/node"
 )
 
@@ -40,7 +40,7 @@ func TestAnonymousCallersShareLimitsOfTheirAddress(t *testing.T) {
 	if testing.Short() {
 		t.Skip("sends thousands of requests")
 	}
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n := startPipeNode(t, func(cfg *node.Config, deps *node.Deps) {
 			cfg.ClientConnections = 8
 			listen := deps.Listen

@@ -27,7 +27,6 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/node"
 )
 
@@ -227,7 +226,7 @@ func (l pipeListener) Accept() (net.Conn, error) {
 		return nil, err
 	}
 	near, far := net.Pipe()
-	relay := func(to, from net.Conn) { // bubble.Test waits for the goroutine to end
+	relay := func(to, from net.Conn) { // synctest.Test waits for the goroutine to end
 		_, _ = io.Copy(to, from)
 		_ = to.Close()
 		_ = from.Close()
@@ -342,7 +341,7 @@ func (n *pipeNode) checkAuthenticatedBurst(target attackTarget, config *tls.Conf
 	conn := tls.Client(n.dial(target.addr), config)
 	began := time.Now()
 	require.NoError(n.t, conn.Handshake())
-	go func() { _, _ = io.Copy(io.Discard, conn) }() // bubble.Test waits for the goroutine to end
+	go func() { _, _ = io.Copy(io.Discard, conn) }() // synctest.Test waits for the goroutine to end
 	_, err := conn.Write(target.encode(user, target.guarded))
 	require.NoError(n.t, err)
 	require.Less(n.t, time.Since(began), time.Second, "time for a burst with a token at %s %v",
@@ -364,7 +363,7 @@ func TestAnonymousConnectionCostIsBounded(t *testing.T) {
 	if testing.Short() {
 		t.Skip("measures the heap for every attack")
 	}
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n := startPipeNode(t, nil)
 		defer n.Close()
 

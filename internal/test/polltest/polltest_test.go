@@ -3,9 +3,9 @@ package polltest_test
 import (
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
@@ -25,7 +25,7 @@ func TestEventuallyFailsOnlyAfterTheTimeout(t *testing.T) {
 		59 * time.Second: "",
 		61 * time.Second: "not within 1m0s: a leader",
 	} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			r, began := &failureRecorder{TB: t}, time.Now()
 			polltest.Eventually(r, time.Minute, "a leader", func() bool { return time.Since(began) >= holdsAfter })
 			if r.failure != want {

@@ -1,7 +1,6 @@
 package repo_test
 
 import (
-	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -91,19 +90,4 @@ func TestModulesRequireTheSameVersions(t *testing.T) {
 		}
 	}
 	require.Contains(t, seen, "k8s.io/client-go")
-}
-
-// Calling synctest.Test directly can crash the race detector: see package bubble.
-func TestSynctestIsOnlyCalledThroughBubble(t *testing.T) {
-	err := filepath.WalkDir(root, func(path string, _ fs.DirEntry, err error) error {
-		if err != nil || !strings.HasSuffix(path, "_test.go") {
-			return err
-		}
-		text, err := os.ReadFile(path)
-		if strings.Contains(string(text), "synctest."+"Test(") {
-			t.Errorf("%s calls synctest.Test: call bubble.Test", path)
-		}
-		return err
-	})
-	require.NoError(t, err)
 }

@@ -7,12 +7,12 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 
 	"github.com/leasenode/leasenode/internal/chaos/faults"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 )
@@ -40,7 +40,7 @@ func onePhase(steps ...nemesis.Step) nemesis.Schedule {
 // Random schedules with all kinds of fault must inject each of their steps, and leave the cluster healed on time.
 func TestRunInjectsAndHealsEveryFault(t *testing.T) {
 	for seed := range uint64(20) {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			c := newTarget(3+int(seed%3), 2)
 			c.leader = int(seed % 3)
 			plan := nemesis.Plan(nemesis.Options{
@@ -95,7 +95,7 @@ func TestPartitionsCutExpectedLinks(t *testing.T) {
 		// Each node reaches only its two neighbors.
 		{nemesis.Ring, []int{0, 1, 2, 3, 4}, "0>2 0>3 1>3 1>4 2>0 2>4 3>0 3>1 4>1 4>2"},
 	} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			target := newTarget(5, 1)
 			var cut []string
 			plan := onePhase(nemesis.Step{Kind: c.kind, For: time.Second, Nodes: c.nodes})
@@ -120,7 +120,7 @@ func TestPartitionsCutExpectedLinks(t *testing.T) {
 // The Prolong hook runs after the fault starts and again before it ends, so it adds two minutes to a fault of
 // 1 s.
 func TestProlongSuspendsTheSchedule(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var lasted time.Duration
 		plan := onePhase(nemesis.Step{Kind: nemesis.Isolate, At: time.Second, For: time.Second, Nodes: []int{0}})
 		err := nemesis.Run(t.Context(), plan, newTarget(5, 1), nemesis.Hooks{
@@ -141,7 +141,7 @@ func TestProlongSuspendsTheSchedule(t *testing.T) {
 //   - The link from 0 to 4 has two delays, of 1 s and of 1 min.
 //   - The link from 0 to 1 keeps its delay during and after a partition.
 func TestOverlappingFaultsCombine(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)
 		plan := onePhase(
 			nemesis.Step{
@@ -199,7 +199,7 @@ func TestOverlappingFaultsCombine(t *testing.T) {
 
 // A node that is killed during a pause is paused again after its restart.
 func TestPauseSurvivesRestart(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)
 		plan := onePhase(
 			nemesis.Step{Kind: nemesis.PauseNode, For: 4 * time.Second, Nodes: []int{0}},
@@ -215,7 +215,7 @@ func TestPauseSurvivesRestart(t *testing.T) {
 
 // There is no leader at the first step, which falls back to its node 4. Node 2 leads by the second step.
 func TestLeaderIsResolvedWhenStepBegins(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)
 		plan := onePhase(
 			nemesis.Step{Kind: nemesis.KillLeader, For: time.Second, Nodes: []int{4}, Leader: true},
@@ -236,7 +236,7 @@ func TestLeaderIsResolvedWhenStepBegins(t *testing.T) {
 }
 
 func TestPeriodicFaults(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)
 		plan := onePhase(nemesis.Step{
 			Kind:  nemesis.Restarts,
@@ -252,7 +252,7 @@ func TestPeriodicFaults(t *testing.T) {
 }
 
 func TestClockJumpIsAppliedOnce(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)
 		plan := onePhase(
 			nemesis.Step{
@@ -278,7 +278,7 @@ func TestClockJumpIsAppliedOnce(t *testing.T) {
 
 // A node that exits is restarted after its disk heals, even if it exits late.
 func TestExitedNodesAreRestarted(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)
 		plan := onePhase(
 			nemesis.Step{Kind: nemesis.DiskFails, For: time.Second, Nodes: []int{3}, Disk: faults.DiskFailing},
@@ -299,7 +299,7 @@ func TestExitedNodesAreRestarted(t *testing.T) {
 // Each of the two phases has 10 s of faults, and then a Healed hook that takes 20 s instead of the planned
 // 5 s. No fault may start until the hook has returned.
 func TestPhaseWaitsForRecovery(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := newTarget(3, 0)
 		plan := nemesis.Plan(nemesis.Options{Nodes: 3, Time: 30 * time.Second, Kinds: []nemesis.Kind{nemesis.KillNode}})
 		busy := false
@@ -330,7 +330,7 @@ func TestPhaseWaitsForRecovery(t *testing.T) {
 // Canceling a run in the middle of its faults must heal them promptly, and still call Healed with a usable context. A
 // run that fails, because the cluster rejects a fault, must heal too.
 func TestCancellationAndErrorsHeal(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c := newTarget(5, 1)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()

@@ -8,13 +8,13 @@ import (
 	"os"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/chaos/faults"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 const hostA, hostB host = 0, 1
@@ -36,7 +36,7 @@ const (
 // of one direction, and an empty state heals them. w.down(host) acts like a crash of that host.
 func withConnPair(t *testing.T, act func(w *connPair)) {
 	t.Helper()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		w := &connPair{network: newNetwork(1), t: t}
 		ln, err := w.listen(hostB, serverAddr)
 		require.NoError(t, err)

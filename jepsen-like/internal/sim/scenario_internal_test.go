@@ -16,7 +16,6 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 	"github.com/leasenode/leasenode/lease"
@@ -54,7 +53,7 @@ func runScenario(t *testing.T, n int, setup func(*Cluster), act func(*scenario))
 // runScenarioWith is runScenario with a configuration, to which it adds the tuning and the directory.
 func runScenarioWith(t *testing.T, cfg Config, setup func(*Cluster), act func(*scenario)) {
 	t.Helper()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		cfg.Tuning, cfg.Dir = raftnet.DefaultTuning(), memdir.New(t)
 		c, err := NewCluster(cfg)
 		require.NoError(t, err)

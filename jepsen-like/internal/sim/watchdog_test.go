@@ -7,9 +7,9 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/jepsen-like/internal/sim"
 )
 
@@ -38,7 +38,7 @@ func inBubble(t *testing.T, o sim.Options, run func()) {
 	})
 	defer stopWatchdog()
 
-	bubble.Test(t, func(*testing.T) {
+	synctest.Test(t, func(*testing.T) {
 		deadline := time.Now().Add(o.Schedule.Time + time.Duration(1+len(o.Schedule.Phases))*maxOvertime)
 		stopPulses := every(pulseInterval, func() {
 			silent.Store(0)

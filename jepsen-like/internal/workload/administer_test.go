@@ -6,11 +6,11 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 	"github.com/leasenode/leasenode/lease"
@@ -60,7 +60,7 @@ func (s *adminStore) Retire(_ context.Context, req lease.RetireRequest) ([]lease
 }
 
 func TestAdministerEvictsHeldAndRetiresFreeKeys(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		store := &adminStore{requests: map[adminRequest]int{}}
 		recorder := history.NewRecorder(nil)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -91,7 +91,7 @@ func TestAdministerEvictsHeldAndRetiresFreeKeys(t *testing.T) {
 
 // Clients send admin operations if the store supports them, and reads otherwise.
 func TestClientsSendAdminOperations(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		kinds := map[history.Kind]int{}
 		store := &adminStore{failingStore: failingStore{lease.ErrUnavailable}, requests: map[adminRequest]int{}}
 		for _, op := range runClients(t, store, 1) {
@@ -103,7 +103,7 @@ func TestClientsSendAdminOperations(t *testing.T) {
 			}
 		}
 	})
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		for _, op := range runClients(t, failingStore{lease.ErrUnavailable}, 1) {
 			if op.Kind.IsAdmin() {
 				t.Fatalf("recorded %+v, want no admin operations", op)

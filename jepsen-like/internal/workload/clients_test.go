@@ -7,11 +7,11 @@ import (
 	"reflect"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
@@ -32,7 +32,7 @@ func runClients(t *testing.T, store workload.Store, seed uint64) []history.Op {
 }
 
 func TestClientsSendEveryKind(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		ops := runClients(t, leasetest.NewMemory(lease.NewSystemClock()), 1)
 		seen := map[string]int{}
 		for _, op := range ops {
@@ -67,7 +67,7 @@ func TestClientsSendEveryKind(t *testing.T) {
 }
 
 func TestClientsMostlyRenewAndReleaseWhatTheyHold(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		sent, succeeded := map[history.Kind]int{}, map[history.Kind]int{}
 		for _, op := range runClients(t, leasetest.NewMemory(lease.NewSystemClock()), 1) {
 			sent[op.Kind]++
@@ -85,7 +85,7 @@ func TestClientsMostlyRenewAndReleaseWhatTheyHold(t *testing.T) {
 func TestClientsAreDeterministic(t *testing.T) {
 	requests := func(seed uint64) (keys map[string][]string) {
 		keys = map[string][]string{}
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			for _, op := range runClients(t, leasetest.NewMemory(lease.NewSystemClock()), seed) {
 				keys[op.Client] = append(keys[op.Client], fmt.Sprint(op.Kind, op.Key, op.Owner, op.Node, op.TTL > 0))
 			}
@@ -121,7 +121,7 @@ func (s *flakyStore) Acquire(ctx context.Context, req lease.AcquireRequest) (lea
 }
 
 func TestUnknownAcquireIsRetried(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		ops := runClients(t, &flakyStore{Store: leasetest.NewMemory(lease.NewSystemClock())}, 2)
 		unknown, retried := map[string]bool{}, 0
 		for _, op := range ops {
@@ -175,7 +175,7 @@ func TestOutcomes(t *testing.T) {
 		{lease.ErrOutcomeUnknown, history.Unknown},
 		{errors.New("something else"), history.Unknown},
 	} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			for _, op := range runClients(t, failingStore{c.err}, 3) {
 				want := c.want
 				if op.Kind == history.Get || op.Kind == history.GetStale {
@@ -205,7 +205,7 @@ func (s slowStore) Get(ctx context.Context, _ lease.GetRequest) (lease.Result, e
 
 // Operations in flight at the end of a run complete, so their outcomes are known.
 func TestClientsWaitForResponses(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		for _, op := range runClients(t, slowStore{leasetest.NewMemory(lease.NewSystemClock())}, 4) {
 			if op.Outcome == history.Unavailable {
 				t.Fatalf("operation = %+v, want it to complete", op)

@@ -6,12 +6,12 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/conformance"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
@@ -62,7 +62,7 @@ func overlap(views []history.LocalView) (worst time.Duration) {
 }
 
 func TestHoldersDoNotOverlapOnCorrectStore(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		run := runHolders(t, correctStore, 1)
 		if worst := overlap(run.LocalViews); worst > 0 {
 			t.Errorf("local views overlap by %v, want 0", worst)
@@ -90,7 +90,7 @@ func TestHoldersDoNotOverlapOnCorrectStore(t *testing.T) {
 }
 
 func TestHoldersOverlapOnBrokenStore(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		run := runHolders(t, conformance.BrokenStores()["EvictsHolder"], 1)
 		if overlap(run.LocalViews) < 50*time.Millisecond {
 			t.Errorf("overlap = %v, want at least 50ms", overlap(run.LocalViews))
@@ -100,7 +100,7 @@ func TestHoldersOverlapOnBrokenStore(t *testing.T) {
 
 // Late writes give the resource something to reject.
 func TestResourceOrdersWrites(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		writes := runHolders(t, correctStore, 7).Writes
 		slices.SortFunc(writes, func(a, b history.Write) int { return a.Seq - b.Seq })
 		var highest uint64
@@ -130,7 +130,7 @@ func (c deadlineSink) Held(g reporter.Grant, span reporter.Span) {
 }
 
 func TestLocalViewEndsAtDeadline(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		now := sinceNow()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()

@@ -4,12 +4,12 @@ import (
 	"context"
 	"reflect"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 	"github.com/leasenode/leasenode/lease"
@@ -18,7 +18,7 @@ import (
 
 // Faults heal at 1 s. n1 serves immediately. n2 never does, so the probe gives up 5 s later, and records -1.
 func TestProbe(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		recorder := history.NewRecorder(nil)
 		memory := leasetest.NewMemory(lease.NewSystemClock())
 		now := sinceNow()
@@ -40,7 +40,7 @@ func TestProbe(t *testing.T) {
 
 // A node that serves only reads has not recovered.
 func TestProbeRequiresWrite(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		recorder := history.NewRecorder(nil)
 		memory := leasetest.NewMemory(lease.NewSystemClock())
 		store := readOnly{failingStore{lease.ErrUnavailable}, memory}
@@ -66,7 +66,7 @@ func (r readOnly) Get(ctx context.Context, req lease.GetRequest) (lease.Result, 
 
 // A node with a slow disk has recovered, even if every write takes over a second.
 func TestProbeWaitsForSlowNode(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const timeout = 20 * time.Second
 		got := probeSlowNode(t.Context(), 3*time.Second, timeout)
 		require.Len(t, got, 1)
@@ -76,7 +76,7 @@ func TestProbeWaitsForSlowNode(t *testing.T) {
 }
 
 func TestProbeTimesOutOnHungNode(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const timeout = 20 * time.Second
 		now := sinceNow()
 		got := probeSlowNode(t.Context(), time.Hour, timeout)
@@ -88,7 +88,7 @@ func TestProbeTimesOutOnHungNode(t *testing.T) {
 }
 
 func TestProbeStopsOnCancellation(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const end = 30 * time.Second
 		now := sinceNow()
 		ctx, cancel := context.WithTimeout(t.Context(), end)

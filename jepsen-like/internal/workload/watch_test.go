@@ -4,11 +4,11 @@ import (
 	"context"
 	"iter"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
 	"github.com/leasenode/leasenode/lease"
@@ -49,7 +49,7 @@ func (c tickingWatcher) Watch(ctx context.Context, req lease.WatchRequest) iter.
 // Each of the three watchers must record consecutive indexes, although its watch is restarted. Finish is called
 // at index 30, and must wait until all have reached 40.
 func TestWatchersRecordEachEventOnce(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		recorder := history.NewRecorder(nil)
 		store := tickingWatcher{time.Now()}
 		watchers := workload.StartWatchers(workload.WatchOptions{

@@ -21,7 +21,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/server/access"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/issuertest"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
@@ -148,7 +147,7 @@ func TestIssuersHaveSeparateKeysAndPrefixes(t *testing.T) {
 // A node follows changes of the file with an issuer's public keys.
 func TestKeyFileIsReloaded(t *testing.T) {
 	issuer := issuertest.Start(t)
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		path, section := writeJWKS(t, issuer.URL, issuer.JWKS())
 		p, registry := policyWithIssuers(t, section)
 		replace := func(text []byte) {

@@ -16,7 +16,6 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
 
@@ -106,7 +105,7 @@ func (h *hungSource) ReadAt(p []byte, _ int64) (int, error) {
 }
 
 func TestDirectoryThatHangsTakesALimitedNumberOfThreads(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const puts, limit = 70, 64
 		s, root := newDirectory(t)
 		hung := &hungSource{resume: make(chan struct{})}

@@ -5,11 +5,11 @@ import (
 	"errors"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
 
@@ -89,7 +89,7 @@ func TestRetryFollowsOnePolicy(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				var mu sync.Mutex
 				var attempts []float64
 				began := time.Now()
@@ -110,7 +110,7 @@ func TestRetryFollowsOnePolicy(t *testing.T) {
 }
 
 func TestRetryKeepsFewAttemptsInALongOutage(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
 		running := make(chan struct{}, 10)

@@ -7,12 +7,12 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/pipenet"
 	"github.com/leasenode/leasenode/proxy/internal/pace"
 )
@@ -32,7 +32,7 @@ type machine struct {
 type timing struct{ round, timeout time.Duration }
 
 func simulate(t *testing.T, timing timing, test func(*testing.T, *machine)) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		pacer := pace.New(1)
 		m := &machine{Queue: pacer.NewQueue(timing.timeout), ctx: t.Context()}
 		m.tasks.Go(func() {

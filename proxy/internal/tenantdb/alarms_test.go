@@ -9,11 +9,11 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
@@ -155,7 +155,7 @@ func TestCommandThatChangesNothingAddsAMissingNote(t *testing.T) {
 
 // The former cluster still renews the lease, and its replica has not learned of the adoption.
 func TestOwnerInAFormerClusterDeletesNoNote(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := newSerialService(t)
 		resume := make(chan struct{})
 		defer close(resume)

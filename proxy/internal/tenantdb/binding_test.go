@@ -10,12 +10,12 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/base/wakeup"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
@@ -153,7 +153,7 @@ func (s stalledManifest) Get(ctx context.Context, name string, part objects.Rang
 
 // The former cluster keeps running, and its owner writes throughout the adoption.
 func TestAdoptionKeepsEveryWriteThatTheFormerClusterAcknowledges(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := newSerialService(t)
 		for range 5 {
 			s.acquire(acme) // so that the new cluster's epochs are lower
@@ -185,7 +185,7 @@ func TestAdoptionKeepsEveryWriteThatTheFormerClusterAcknowledges(t *testing.T) {
 
 // Only the cluster can tell a replica on the former store.
 func TestAdoptionOfACopyDeposesTheOwnersOnTheOriginal(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := newSerialService(t)
 		former := s.replica()
 		o := former.start(acme).write("a")
@@ -215,7 +215,7 @@ func TestAdoptionComparesTheStoresAgainAfterDeposing(t *testing.T) {
 		"has gained data meanwhile, at least for " + acme: func(*service) func() { return func() {} },
 		"cannot read": (*service).unmount,
 	} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			s := newSerialService(t)
 			o := s.replica().start(acme).write("a")
 			moved := Location{t.TempDir(), "notes"}
@@ -246,7 +246,7 @@ func TestAdoptionComparesTheStoresAgainAfterDeposing(t *testing.T) {
 }
 
 func TestAdoptionNoticesNewDataOfATenantThatWasAlreadyBehind(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := newSerialService(t)
 		o := s.replica().start(acme).write("a")
 		moved := Location{t.TempDir(), "notes"}
@@ -264,7 +264,7 @@ func TestAdoptionNoticesNewDataOfATenantThatWasAlreadyBehind(t *testing.T) {
 
 // As for a rehearsal of a recovery.
 func TestAdoptionOfACopyByAnotherClusterIgnoresWritesToTheOriginal(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := newSerialService(t)
 		o := s.replica().start(acme).write("a")
 		copied := Location{t.TempDir(), "notes"}
@@ -309,7 +309,7 @@ func TestAdoptionCanBeRepeatedAfterACrash(t *testing.T) {
 				s.dir += "2"
 			},
 		} {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				s := newSerialService(t)
 				r := s.replica()
 				r.start(acme).write("a").stop()

@@ -16,7 +16,6 @@ import (
 	dto "github.com/prometheus/client_model/go"
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
@@ -61,7 +60,7 @@ func TestCommitWithoutAResponseIsStored(t *testing.T) {
 // A Barrier is what a response waits for: it passes when all commits before it are stored. Two barriers are equal if
 // they wait for the same upload. r.objects counts the requests to the store.
 func TestWritesShareAnUploadAndReadsMakeNoRequest(t *testing.T) {
-	bubble.Test(t, testWritesShareAnUpload)
+	synctest.Test(t, testWritesShareAnUpload)
 }
 
 func testWritesShareAnUpload(t *testing.T) {
@@ -147,7 +146,7 @@ func TestFormerOwnerDeletesNothing(t *testing.T) {
 
 // The store must become small again after many moves, after enough uploads for a compaction, and after a large
 // table is dropped.
-func TestSpaceFollowsTheDatabase(t *testing.T) { bubble.Test(t, testSpaceFollowsTheDatabase) }
+func TestSpaceFollowsTheDatabase(t *testing.T) { synctest.Test(t, testSpaceFollowsTheDatabase) }
 
 func testSpaceFollowsTheDatabase(t *testing.T) {
 	s := newSerialService(t)

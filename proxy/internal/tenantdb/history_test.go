@@ -14,6 +14,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	dto "github.com/prometheus/client_model/go"
@@ -21,7 +22,6 @@ import (
 	"github.com/superfly/ltx"
 
 	"github.com/leasenode/leasenode/internal/base/diskspace"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
@@ -55,7 +55,7 @@ type chronicle struct {
 
 func chronicleTest(t *testing.T, test func(*chronicle)) {
 	t.Parallel()
-	bubble.Test(t, func(t *testing.T) { test(&chronicle{service: newSerialService(t)}) })
+	synctest.Test(t, func(t *testing.T) { test(&chronicle{service: newSerialService(t)}) })
 }
 
 func skipIfShort(t *testing.T) {

@@ -6,11 +6,11 @@ import (
 	"os"
 	"regexp"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
 
@@ -42,7 +42,7 @@ func (s *service) requireExport(want, dir string, req ExportRequest) {
 }
 
 func TestExportFromAReplacedStoreNeedsAnEarlierVersion(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := newSerialService(t)
 		s.replica().start(acme).write("a", "b").stop()
 		old, backup, before := s.dir, s.copyStore(), time.Now()
@@ -79,7 +79,7 @@ func TestAdoptionSaysWhyItHasNotMarkedTheFormerStore(t *testing.T) {
 			return func() {}
 		},
 	} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			s := newSerialService(t)
 			s.replica().start(acme).write("a").stop()
 			original, copied := s.dir, s.copyStore()
@@ -94,7 +94,7 @@ func TestAdoptionSaysWhyItHasNotMarkedTheFormerStore(t *testing.T) {
 
 // After the new binding, a retry would do nothing.
 func TestAdoptionMarksTheFormerStoreBeforeItBindsTheNewOne(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := newSerialService(t)
 		s.replica().start(acme).write("a").stop()
 		store := s.store(Location{s.copyStore(), "notes"})

@@ -14,11 +14,11 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
@@ -147,7 +147,7 @@ func requireNoProbes(t *testing.T, dirs ...string) {
 
 // inBubble runs a test of a service that has a bucket at the address "old", which is not listed yet.
 func inBubble(t *testing.T, test func(t *testing.T, s *service, n network)) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := newSerialService(t)
 		n := reaching(s.dir, "old", "alias")
 		require.NoError(t, s.bind(s.at(n, "old")))

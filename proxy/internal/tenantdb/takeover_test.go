@@ -12,12 +12,12 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
@@ -122,7 +122,7 @@ func TestUploadBeginsOnlyWhileTheLeaseRuns(t *testing.T) {
 		"evicted and expired":  {evicted: true, renewAt: 1000 * ms, commitAt: 11000 * ms, want: "a"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				s := newSerialService(t)
 				var down atomic.Bool
 				r := s.replica(func(c *Config) { c.Store.objects.Store = failingStore{c.Store.objects.Store, &down} })
@@ -181,7 +181,7 @@ func TestOpenSucceedsOncePerEpoch(t *testing.T) {
 func TestOpenReportsALeaseThatEndsDuringTheRestore(t *testing.T) {
 	for name, notes := range map[string][]string{"file kept": nil, "file deleted": {"b"}} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) { // the deletion can wait for deletionInterval
+			synctest.Test(t, func(t *testing.T) { // the deletion can wait for deletionInterval
 				s := newSerialService(t)
 				next := s.replica(withoutHistory)
 				next.start(acme).write("a").stop()

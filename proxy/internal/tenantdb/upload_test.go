@@ -15,12 +15,11 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/logtest"
 )
 
 func TestUploadLogsAnOutageOnceAMinuteAndItsEnd(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var log logtest.Buffer
 		d := &Database{
 			manager: &Manager{config: Config{Metrics: NewMetrics(nil)}},
@@ -56,7 +55,7 @@ func TestUploadLogsAnOutageOnceAMinuteAndItsEnd(t *testing.T) {
 func TestCommitAroundACheckpointIsStoredBeforeItsResponse(t *testing.T) {
 	for _, during := range []string{"upload", "checkpoint"} {
 		t.Run(during, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				var paused atomic.Bool
 				resumed, resume := context.WithCancel(t.Context())
 				defer resume()

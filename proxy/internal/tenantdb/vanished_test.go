@@ -20,7 +20,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
@@ -178,7 +177,7 @@ func TestCloseKeepsADatabaseOnlyIfALossCannotBeRepaired(t *testing.T) {
 		"stepping aside": {func(r *replica) { expire(r); r.Abandon() }, []string{"ab"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) { // a real listing can take longer than abandonedAuditTimeout
+			synctest.Test(t, func(t *testing.T) { // a real listing can take longer than abandonedAuditTimeout
 				r := newSerialService(t).replica()
 				r.start(acme).write("a", "b").stop()
 				r.start(acme)
@@ -312,7 +311,7 @@ func TestClosingTenantsGiveUpOnASilentStoreTogether(t *testing.T) {
 func TestCloseGivesUpOnAHungMount(t *testing.T) {
 	for name, stepsAside := range map[string]bool{"moves": false, "steps aside": true} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) { // a real close can take longer than abandonedCallTime
+			synctest.Test(t, func(t *testing.T) { // a real close can take longer than abandonedCallTime
 				r, store := newSerialService(t).withImpairedStore()
 				o := r.start(acme).write("a")
 				store.listings.Add(2) // the second never comes
@@ -346,7 +345,7 @@ func (d *hungDisk) Space(dir string) (free, total int64) {
 
 // Each call that waits for the local disk takes a thread.
 func TestClosingTenantsTakeTurnsOnTheLocalDisk(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		disk := &hungDisk{resume: make(chan struct{})}
 		r := newSerialService(t).replica(func(c *Config) { c.Disk = disk })
 		var owners []owner

@@ -2,13 +2,12 @@ package failover
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
-
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 func TestDetectorIgnoresLocalPause(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		d := New(Config{})
 		l := &link{responseDueAt: time.Now()}
 		d.links["leader"] = l

@@ -2,12 +2,11 @@ package raftcompat
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/require"
-
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // An idle leader keeps sending the same empty request to each follower. The filter may drop such a request only if that
@@ -16,7 +15,7 @@ import (
 // Each step sends one request twice. If 1 of them reaches the network, the first was news to the filter and the second
 // was dropped. If 2 do, the request is of a kind that must never be dropped.
 func TestIdleFilterDropsOnlyRepeats(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		filter := &idleFilter{repeatAfter: time.Second}
 		request := raft.AppendEntriesRequest{Term: 1, PrevLogEntry: 5}
 		response := raft.AppendEntriesResponse{Term: 1, Success: false}

@@ -9,8 +9,6 @@ import (
 
 	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/require"
-
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 type nopFSM struct{ raft.MockFSM }
@@ -35,7 +33,7 @@ func twoVoters() raft.Configuration {
 
 // withNode runs a test on a follower in term 1 whose only peer is unreachable.
 func withNode(t *testing.T, test func(*testing.T, *Node)) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		_, transport := raft.NewInmemTransport("a")
 		test(t, startGatedNode(t, transport, twoVoters()).Node)
 	})

@@ -11,8 +11,6 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/require"
-
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // To save time, a leader sends an entry to its followers while it is still writing that entry to its own disk. The
@@ -66,7 +64,7 @@ func settle() {
 func withLeader(t *testing.T, test func(t *testing.T, leader, follower gatedNode)) {
 	for _, suffrage := range []raft.ServerSuffrage{raft.Voter, raft.Nonvoter} {
 		t.Run(suffrage.String(), func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				members := twoVoters()
 				members.Servers[1].Suffrage = suffrage
 				_, a := raft.NewInmemTransport("a")

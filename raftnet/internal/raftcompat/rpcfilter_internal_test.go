@@ -7,8 +7,6 @@ import (
 
 	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/assert"
-
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 // fakeInbound is a transport whose incoming requests come from the test.
@@ -23,7 +21,7 @@ func (i *fakeInbound) Close() error              { return nil }
 // withFilter runs a test on a filter. The test takes the place of raft.
 func withFilter(t *testing.T, test func(t *testing.T, in chan raft.RPC, f *rpcFilter)) {
 	t.Helper()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		in := make(chan raft.RPC)
 		f := newRPCFilter(&fakeInbound{in: in})
 		keepRequest := func(request any) any { return request }

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -18,7 +19,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/leasenode/leasenode/holder"
-	"github.com/leasenode/leasenode/internal/test/bubble"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -186,7 +186,7 @@ func TestClockOfLockCountsSuspend(t *testing.T) {
 func TestClockOfTheGuardCountsSuspend(t *testing.T) {
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGUSR1) // starts the goroutines of os/signal outside the bubble
 	defer signal.Reset()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		fds, err := syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
 		require.NoError(t, err)
 		timeout := syscall.NsecToTimeval(int64(waitTimeout)) // in real time: a guard on Go's clock may never poll

@@ -6,12 +6,10 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/leasenode/leasenode/internal/test/bubble"
 )
 
 func TestLargeTasksTakeTurnsAndSmallOnesDoNotWait(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		processors := make(Processors, 1)
 		ctx := processors.Limit(t.Context())
 		large, other := beginTurns(ctx), beginTurns(ctx)
