@@ -335,8 +335,7 @@ func TestCallStreamsPerConnectionAreLimited(t *testing.T) {
 		exchange(t, open[len(open)-1], call)
 	}
 	_, err := openCallStream(t, n).Recv()
-	var exhausted *lease.ExhaustedError
-	if !errors.As(wire.FromCall(err, wire.Reads), &exhausted) {
+	if _, ok := errors.AsType[*lease.ExhaustedError](wire.FromCall(err, wire.Reads)); !ok {
 		t.Errorf("ninth stream: got %v, want a rejection", err)
 	}
 	require.NoError(t, open[0].CloseSend())

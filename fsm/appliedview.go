@@ -116,9 +116,9 @@ func (f *FSM) lookUp(keys []string, read func(lookup) error) (err error) {
 // be read without the lock.
 func (v *appliedView) copyLocked(keys []string) lookup {
 	l := lookup{
-		sessionReader: sessionReader{buffered: concrete(v.rows).Copy()},
-		meta:          v.meta,
-		values:        map[string][]byte{},
+		buffered: concrete(v.rows).Copy(),
+		meta:     v.meta,
+		values:   map[string][]byte{},
 	}
 	for _, key := range keys {
 		if value, ok := v.values[key]; ok {

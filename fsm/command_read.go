@@ -50,7 +50,7 @@ func (f *FSM) PrepareEntry(entry []byte) error {
 // The result shares no memory with data. To save an allocation, its mutations reuse the array of scratch, which may be
 // nil.
 func decodeEntry(data []byte, maxVersion uint64, scratch []protocol.Mutation) (entry, error) {
-	r := &entryReader{reader: reader{in: string(data)}, maxVersion: maxVersion}
+	r := &entryReader{in: string(data), maxVersion: maxVersion}
 	e := r.entry(scratch)
 	if failure := r.end(); failure != nil {
 		return entry{}, r.errorFor(failure)

@@ -105,10 +105,10 @@ func (f *FSM) Plant(record lease.Record, grantedAt uint64) error {
 	m := f.applied.latest()
 	s := &stored{record: record}
 	s.history = []operation{{
-		op:     lease.OpAcquire,
-		moment: moment{position: query.OpPosition{Index: grantedAt}},
-		epoch:  record.Epoch,
-		owner:  record.Owner,
+		op:       lease.OpAcquire,
+		position: query.OpPosition{Index: grantedAt},
+		epoch:    record.Epoch,
+		owner:    record.Owner,
 	}}
 	value := appendRecord(nil, s)
 	m.sum.add(valueHash(record.Key, value))

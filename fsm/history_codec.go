@@ -62,10 +62,8 @@ func decodeReferences(value string) ([]operationRef, *decodeError) {
 				epoch: r.uvarint(),
 				owner: r.text(),
 				by:    r.text(),
-				moment: moment{
-					at:   lease.Instant(r.atMost(math.MaxInt64, "cluster time")),
-					wall: r.atMost(maxWall, "wall time"),
-				},
+				at:    lease.Instant(r.atMost(math.MaxInt64, "cluster time")),
+				wall:  r.atMost(maxWall, "wall time"),
 			}
 		}
 

@@ -67,7 +67,7 @@ func (w *model) decideSession(m protocol.Mutation) *lease.SessionResult {
 	if m.Op == protocol.OpOpenSession && w.canOpenSession(m) {
 		// Like the epochs of new keys, session IDs start above w.base, so that a restored cluster repeats neither.
 		w.lastSession = max(w.lastSession, lease.SessionID(w.base)) + 1
-		s = &modelSession{Session: lease.Session{ID: w.lastSession, Owner: m.Owner, Identity: m.Identity, TTL: m.TTL}}
+		s = &modelSession{ID: w.lastSession, Owner: m.Owner, Identity: m.Identity, TTL: m.TTL}
 		w.sessions = append(w.sessions, s)
 	}
 

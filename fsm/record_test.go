@@ -85,8 +85,7 @@ func TestCorruptRecordsAreRejected(t *testing.T) {
 
 	for _, b := range broken {
 		_, err := fsm.ReencodeRecord("k", string(b))
-		var corrupt *fsm.CorruptStateError
-		if !errors.As(err, &corrupt) {
+		if _, ok := errors.AsType[*fsm.CorruptStateError](err); !ok {
 			t.Errorf("ReencodeRecord(%x) = %v, want a CorruptStateError", b, err)
 		}
 	}

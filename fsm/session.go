@@ -87,14 +87,13 @@ func appendSession(b []byte, s session) []byte {
 // decodeSession is the inverse of appendSession. It returns a [*CorruptStateError] for anything else.
 func decodeSession(r row) (session, error) {
 	in := &reader{in: string(r.value)}
-	s := session{Session: lease.Session{
+	s := session{
 		ID:       rowSession(r.key),
 		Until:    lease.Instant(in.atMost(math.MaxInt64, "session expiry")),
 		TTL:      time.Duration(in.atMost(uint64(lease.MaxTTL), "TTL")),
 		Leases:   in.uvarint(),
 		Owner:    in.text(),
-		Identity: in.text(),
-	}}
+		Identity: in.text()}
 	s.detachments.last = in.uvarint()
 	s.detachments.acknowledged = in.atMost(s.detachments.last, "acknowledged detachments")
 	s.detachments.trimmed = in.atMost(s.detachments.acknowledged, "trimmed detachments")

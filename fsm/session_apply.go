@@ -93,13 +93,12 @@ func (b *batchState) openSession(m protocol.Mutation) (protocol.Outcome, error) 
 	// If this cluster was restored from a backup, a holder may still use a session ID of the old cluster, and that ID
 	// must not be given out again. The restore has set baseEpoch above all old epochs and session IDs.
 	id := max(b.meta.lastSession, lease.SessionID(b.meta.baseEpoch)) + 1
-	s := session{Session: lease.Session{
+	s := session{
 		ID:       id,
 		Owner:    m.Owner,
 		Identity: m.Identity,
 		TTL:      m.TTL,
-		Until:    b.meta.now.Add(m.TTL),
-	}}
+		Until:    b.meta.now.Add(m.TTL)}
 	b.meta.sessions++
 	b.meta.longestTTL = max(b.meta.longestTTL, m.TTL)
 	err := b.createSession(s)

@@ -16,9 +16,9 @@ import (
 // [*CorruptStateError].
 func (f *FSM) History(q query.History) (query.HistoryView, error) {
 	h := historyPage{
-		prefix: q.Prefix,
-		page:   page{maxItems: q.Limit, maxBytes: q.MaxBytes},
-		view:   query.HistoryView{Next: q.After},
+		prefix:   q.Prefix,
+		maxItems: q.Limit, maxBytes: q.MaxBytes,
+		view: query.HistoryView{Next: q.After},
 	}
 	err := f.read(func(tx *readTx) error {
 		if q.Key == "" {

@@ -15,7 +15,7 @@ import (
 func TestSessionInvariants(t *testing.T) {
 	const standalone, expiredID, liveID lease.SessionID = 0, 1, 2
 	sessionUntil := func(id lease.SessionID, until lease.Instant) session {
-		return session{Session: lease.Session{ID: id, Owner: "x", Until: until, Leases: 1}}
+		return session{ID: id, Owner: "x", Until: until, Leases: 1}
 	}
 	record := func(owner string, epoch uint64, id lease.SessionID) *stored {
 		return &stored{record: lease.Record{Key: "k", Owner: owner, Epoch: epoch, Session: id}}

@@ -79,7 +79,7 @@ func TestRerunCommand(t *testing.T) {
 		running := false
 		cmd := rootCommand(environment{}, &running)
 		require.NoError(t, cmd.ParseFlags(strings.Fields(line)))
-		if got := rerunCommand("leasenode-chaos", runConfig{settings: settings{seed: 3}}, cmd.Flags()); got != want {
+		if got := rerunCommand("leasenode-chaos", runConfig{seed: 3}, cmd.Flags()); got != want {
 			t.Errorf("rerunCommand(%q) = %s, want %s", line, got, want)
 		}
 	}
@@ -105,7 +105,7 @@ func TestNodeBinaryIsFoundWithoutGo(t *testing.T) {
 	require.NoError(t, err)
 	t.Setenv("PATH", filepath.Dir(installed))
 	for node, want := range map[string]string{realNode: installed, chaosNode: self} {
-		c := runConfig{settings: settings{node: node}}
+		c := runConfig{node: node}
 		if _, err := c.findBinary(t.Context(), t.Output()); err != nil || c.binary != want {
 			t.Errorf("findBinary() for %s = %q, %v, want %q", node, c.binary, err, want)
 		}
@@ -133,7 +133,7 @@ func TestBuildIsAnnounced(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	var output strings.Builder
-	release, err := (&runConfig{settings: settings{node: realNode}}).findBinary(ctx, &output)
+	release, err := (&runConfig{node: realNode}).findBinary(ctx, &output)
 	release()
 	if err == nil || !strings.HasPrefix(output.String(), "leasenode-chaos: building leasenode") || strings.Count(output.String(), "\n") != 1 {
 		t.Errorf("findBinary() printed %q, %v, want one line about the build and an error", &output, err)

@@ -165,7 +165,7 @@ func editing(change edit) func(nemesis, *notesReplica, string) bool {
 		time.Sleep(upTo(n.random, 6*time.Second)) // the standbys may refresh, or not
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		n.history[key] = append(n.history[key], noteResult{noteRequest: noteRequest{key: key, note: note}, succeeded: stored})
+		n.history[key] = append(n.history[key], noteResult{key: key, note: note, succeeded: stored})
 		return stored
 	}
 }

@@ -93,7 +93,7 @@ func TestReplicationResumesToFollowerInLaterTerm(t *testing.T) {
 		leader := c.leader()
 		follower := c.members[(slices.Index(c.members, leader)+1)%3]
 		c.isolate(follower)
-		elect := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}
+		elect := &raft.TimeoutNowRequest{ProtocolVersion: raft.ProtocolVersionMax}
 		direct := leader.net.(*memTransport).InmemTransport // bypasses the partition
 		err := direct.TimeoutNow(follower.id, raft.ServerAddress(follower.id), elect, &raft.TimeoutNowResponse{})
 		require.NoError(t, err)

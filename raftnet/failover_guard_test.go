@@ -80,7 +80,7 @@ func TestCandidateOvertakesTermOfLeaderlessVoter(t *testing.T) {
 		voter.abstains.Store(true)
 		c.kill(l)
 		// A heartbeat with a higher term moves the voter to that term.
-		ahead := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3}, Term: l.Term() + 5}
+		ahead := &raft.AppendEntriesRequest{ProtocolVersion: 3, Term: l.Term() + 5}
 		err := candidate.net.AppendEntries(voter.id, raft.ServerAddress(voter.id), ahead, &raft.AppendEntriesResponse{})
 		require.NoError(t, err)
 		require.Same(t, candidate, c.awaitFailover(l, afterSilence))

@@ -206,7 +206,7 @@ func TestLeaderThatHasSteppedDownIsReplaced(t *testing.T) {
 	withIdleCluster(t, 3, func(t *testing.T, c *cluster, l *member, followers []*member) {
 		l.abstains.Store(true) // keeps it from campaigning again
 		// A heartbeat from another node makes the leader step down, without a new term.
-		request := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3}, Term: l.Term()}
+		request := &raft.AppendEntriesRequest{ProtocolVersion: 3, Term: l.Term()}
 		err := followers[0].net.AppendEntries(l.id, raft.ServerAddress(l.id), request, &raft.AppendEntriesResponse{})
 		require.NoError(t, err)
 		c.awaitFailover(l, nextPing+afterSuspicion)

@@ -145,11 +145,10 @@ func (t *leaderTransfer) finishEntries(ctx context.Context) bool {
 // requestCampaign sends TimeoutNow to a voter, and waits until this node has stepped down.
 func (t *leaderTransfer) requestCampaign(ctx context.Context, id raft.ServerID) error {
 	transport := t.cfg.Transport
-	request := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{
+	request := &raft.TimeoutNowRequest{
 		ProtocolVersion: raft.ProtocolVersionMax,
 		ID:              []byte(t.cfg.ID),
-		Addr:            transport.EncodePeer(raft.ServerID(t.cfg.ID), transport.LocalAddr()),
-	}}
+		Addr:            transport.EncodePeer(raft.ServerID(t.cfg.ID), transport.LocalAddr())}
 	result := make(chan error, 1)
 	err := t.requests.start(func() {
 		result <- transport.TimeoutNow(id, raft.ServerAddress(id), request, &raft.TimeoutNowResponse{})

@@ -20,7 +20,7 @@ func TestBackupRecognizesALinkToStdout(t *testing.T) {
 	require.NoError(t, err)
 	defer func() { _ = stdout.Close() }()
 	require.NoError(t, os.Symlink("out", filepath.Join(dir, "link")))
-	a := &app{process: process{stdout: stdout}}
+	a := &app{stdout: stdout}
 	for name, want := range map[string]bool{"link": true, "absent": false, ".": false} {
 		assert.Equal(t, want, a.isStdout(filepath.Join(dir, name)), "isStdout of "+name)
 	}

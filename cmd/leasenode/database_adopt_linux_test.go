@@ -218,7 +218,7 @@ func TestAdoptWarnsIfItCannotMarkTheFormerStore(t *testing.T) {
 
 func TestAdoptAsksForConfirmation(t *testing.T) {
 	for answer, want := range map[string]bool{"yes\n": true, "yes": true, "y\n": false, "\n": false, "": false} {
-		a := &app{process: process{stdin: strings.NewReader(answer), stderr: t.Output()}}
+		a := &app{stdin: strings.NewReader(answer), stderr: t.Output()}
 		require.Equal(t, want, a.askToConfirm(t.Context()), answer)
 	}
 }

@@ -19,7 +19,6 @@ import (
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/devcluster"
 	"github.com/leasenode/leasenode/internal/base/parentpipe"
 	"github.com/leasenode/leasenode/internal/base/portblock"
-	"github.com/leasenode/leasenode/internal/base/proccluster"
 	"github.com/leasenode/leasenode/internal/base/quote"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/porttest"
@@ -201,8 +200,8 @@ func TestDevRestartsRunningNode(t *testing.T) {
 func TestDevShowsMetricsAddresses(t *testing.T) {
 	for port, want := range map[int]bool{0: false, 7301: true} {
 		var stdout bytes.Buffer
-		a := &app{process: process{name: "leasenode", stdout: &stdout}, output: newChoice("table", "json")}
-		n := devcluster.RunningNode{Node: proccluster.Node{ID: "n1", APIAddr: "h:1"}, PID: 1}
+		a := &app{name: "leasenode", stdout: &stdout, output: newChoice("table", "json")}
+		n := devcluster.RunningNode{ID: "n1", APIAddr: "h:1", PID: 1}
 		if port != 0 {
 			n.MetricsAddr = portblock.Addr(port)
 		}

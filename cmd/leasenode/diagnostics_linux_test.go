@@ -117,7 +117,7 @@ func TestClientsWithUnreadOutput(t *testing.T) {
 }
 
 func TestLostLogLinesAreCounted(t *testing.T) {
-	a := &app{process: process{stderr: brokenPipe(t)}}
+	a := &app{stderr: brokenPipe(t)}
 	deps := a.nodeDeps(newServeOptions())
 	polltest.Eventually(t, waitTimeout, "a line is counted", func() bool {
 		deps.Logger.Info("lost")

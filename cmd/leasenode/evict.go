@@ -20,7 +20,7 @@ func (a *app) evictCommand() *cobra.Command {
 	var epoch uint64
 	var immediately bool
 	var by string
-	keys := keySelection{ListRequest: lease.ListRequest{Selection: lease.HeldOnly}}
+	keys := keySelection{Selection: lease.HeldOnly}
 	cmd := &cobra.Command{
 		Use:   "evict [KEY]",
 		Short: "Revoke another owner's lease",

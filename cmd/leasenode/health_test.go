@@ -94,7 +94,7 @@ func TestHealthTimeout(t *testing.T) {
 		code := run(ctx, process{name: "leasenode", args: args, stdout: &stdout, stderr: &stderr, dial: dialCluster})
 		assert.Equal(t, exitUnavailable, code, what+": code")
 		assert.NoError(t, ctx.Err(), what+": exited before the test's deadline")
-		for _, endpoint := range strings.Split(endpoints, ",") {
+		for endpoint := range strings.SplitSeq(endpoints, ",") {
 			if !regexp.MustCompile(regexp.QuoteMeta(endpoint) + ` +no +no +no response`).MatchString(stdout.String()) {
 				t.Errorf("%s: %s is not reported as down:\n%s%s", what, endpoint, &stdout, &stderr)
 			}

@@ -138,7 +138,7 @@ func TestTrailingControlCharacterIsRejected(t *testing.T) {
 		"lock k -- printf a\r", "proxy -- app \n", "database exec s/k -- app \t", "guard 3 4 1s -- app \r",
 		`lock k -- echo "a" #`, "status --endpoints a:1\r", "status --endpoints=a:1\n",
 	} {
-		_, err := (&app{process: process{args: strings.Split(args, " ")}}).checkCommandLine(root)
+		_, err := (&app{args: strings.Split(args, " ")}).checkCommandLine(root)
 		assert.NoError(t, err, "%q", args)
 	}
 	got = invocation{cluster: fakeCluster{}, env: []string{"LEASENODE_ENDPOINTS=a:1\r"}}.run("settings", "get")

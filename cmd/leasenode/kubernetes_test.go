@@ -121,7 +121,7 @@ func (f *fakeRelease) setup(t *testing.T) *releaseSetup {
 	require.NoError(t, errors.Join(os.WriteFile(filepath.Join(dir, "ca.crt"), ca, 0o600), os.WriteFile(filepath.Join(dir, "token"), nil, 0o600)))
 	dial := func([]string, ...client.Option) (clusterClient, error) { return f, nil }
 	return &releaseSetup{
-		app:     &app{process: process{stdout: io.Discard, stderr: io.Discard, dial: dial}, timeout: time.Minute},
+		app:     &app{stdout: io.Discard, stderr: io.Discard, dial: dial, timeout: time.Minute},
 		release: kube.Release{Server: server.Listener.Addr().String(), Credentials: dir, Namespace: "default", Name: "n"},
 		options: backup.Options{Now: time.Now(), HoldOff: new(time.Hour)},
 	}
@@ -245,7 +245,7 @@ func TestKubernetesSetupChanges(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := &fakeRelease{fakeCluster: fakeCluster{status: c.status}, job: c.job, record: c.record, fails: c.fails}
+			f := &fakeRelease{status: c.status, job: c.job, record: c.record, fails: c.fails}
 			s := f.setup(t)
 			s.file = c.file
 			s.lostCluster = c.lost
@@ -284,7 +284,7 @@ func TestKubernetesSetupWaitsForTheLeadersFirstEntry(t *testing.T) {
 	afterEntry := beforeEntry
 	afterEntry.MaxKeys = 1
 	afterEntry.Restoring = true
-	leader := &fakeRelease{fakeCluster: fakeCluster{status: beforeEntry}}
+	leader := &fakeRelease{status: beforeEntry}
 	follower := fakeCluster{status: afterEntry}
 
 	// The Job asks the follower who the leader is, and then dials the leader.
@@ -294,7 +294,7 @@ func TestKubernetesSetupWaitsForTheLeadersFirstEntry(t *testing.T) {
 }
 
 func TestKubernetesJoinResumesPromotion(t *testing.T) {
-	f := &fakeRelease{fakeCluster: fakeCluster{status: client.Status{ClusterID: "new"}}}
+	f := &fakeRelease{status: client.Status{ClusterID: "new"}}
 	require.NoError(t, f.setup(t).joinCluster(t.Context(), f, client.Member{ID: "n-3"}))
 	assert.Equal(t, "promote n-3", strings.Join(f.changes, ", "), "changes")
 }

@@ -118,7 +118,7 @@ func lockTTLs() []time.Duration {
 // As the help says, the command gets SIGTERM when a fifth of the TTL remains, and SIGKILL when a tenth does.
 func TestLockStopsItsCommandWithinEveryTTL(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a := &app{process: process{stderr: &logtest.Buffer{}}, timeout: 5 * time.Second}
+		a := &app{stderr: &logtest.Buffer{}, timeout: 5 * time.Second}
 		r := &lockCall{app: a, key: "free", owner: "o"}
 		l, err := awaitLock(t, r, fakeCluster{Store: storeWithHeldKey(t)})
 		require.NoError(t, err)
@@ -157,7 +157,7 @@ func TestLockRejectsTheKeyOfAnEnclosingLock(t *testing.T) {
 		var env []string
 		// nest runs one more lock, in the environment that the previous one has prepared for its command.
 		nest := func(key string) error {
-			a := &app{process: process{env: env, stderr: &logtest.Buffer{}}, timeout: 5 * time.Second}
+			a := &app{env: env, stderr: &logtest.Buffer{}, timeout: 5 * time.Second}
 			r := &lockCall{app: a, key: key, owner: "o", waitsForever: true}
 			l, err := awaitLock(t, r, cluster)
 			if err == nil {
@@ -181,7 +181,7 @@ func TestLockDoesNotSkipForItsOwnGrant(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := storeWithHeldKey(t)
 		store.FailNext(leasetest.Acquire, leasetest.Fault{DelayAfter: time.Hour})
-		a := &app{process: process{stderr: &logtest.Buffer{}}, timeout: 5 * time.Second}
+		a := &app{stderr: &logtest.Buffer{}, timeout: 5 * time.Second}
 		_, err := awaitLock(t, &lockCall{app: a, key: "free", owner: "o", wait: time.Second}, fakeCluster{Store: store})
 		if err != nil { // otherwise the holder has released the first grant in time
 			assert.Equal(t, lease.CodeOutcomeUnknown, lease.CodeOf(err), "error code")
@@ -202,7 +202,7 @@ func awaitLock(t *testing.T, r *lockCall, c clusterClient) (*holder.Lease, error
 func TestLockSaysWhomItWaitsFor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var stderr logtest.Buffer
-		a := &app{process: process{stderr: &stderr}, timeout: 5 * time.Second}
+		a := &app{stderr: &stderr, timeout: 5 * time.Second}
 		_, err := awaitLock(t, &lockCall{app: a, key: "k", wait: time.Second}, fakeCluster{Store: storeWithHeldKey(t)})
 		assert.Equal(t, exitHeld, exitCode(err), "exit code")
 		assert.Contains(t, stderr.String(), `waiting for "k", held by "first" at epoch 1, for another 10s unless renewed`)
@@ -246,7 +246,7 @@ func TestLockReportsWhyItGaveUp(t *testing.T) {
 				store := storeWithHeldKey(t)
 				store.FailNext(leasetest.Acquire, c.first)
 				store.FailAll(leasetest.Acquire, c.later)
-				a := &app{process: process{stderr: &logtest.Buffer{}}, timeout: 5 * time.Second}
+				a := &app{stderr: &logtest.Buffer{}, timeout: 5 * time.Second}
 				_, err := awaitLock(t, &lockCall{app: a, key: "k", wait: c.wait}, fakeCluster{Store: store})
 				assert.Equal(t, c.code, exitCode(err), "exit code")
 				if message := a.message(err); !strings.Contains(message, c.message) || strings.Contains(strings.ToLower(message), "request id") {
@@ -279,7 +279,7 @@ func TestLockReportsFailedRelease(t *testing.T) {
 		require.NoError(t, err)
 		store.Partition()
 		var stderr bytes.Buffer
-		r := &lockCall{app: &app{process: process{stderr: &stderr}, timeout: 100 * time.Millisecond}, key: "cut/1", ttl: time.Second}
+		r := &lockCall{app: &app{stderr: &stderr, timeout: 100 * time.Millisecond}, key: "cut/1", ttl: time.Second}
 		r.release(t.Context(), l)
 		for _, part := range []string{`cannot release "cut/1": `, "the lease expires within 1s of cluster uptime\n"} {
 			assert.Contains(t, stderr.String(), part)

@@ -55,7 +55,7 @@ func TestMemberListWaitsBrieflyForAdvertisedAddress(t *testing.T) {
 
 // A learner is promoted only after it has stayed caught up for caughtUpTime.
 func TestLearnerMustStayCaughtUp(t *testing.T) {
-	a := &app{process: process{stderr: new(strings.Builder)}}
+	a := &app{stderr: new(strings.Builder)}
 	status := func(applied uint64, role string) client.Status {
 		return client.Status{Members: []client.Member{{ID: "n1", Role: "leader", AppliedIndex: 5000}, {ID: "n4", Role: role, AppliedIndex: applied}}}
 	}
@@ -81,7 +81,7 @@ func TestLearnerMustStayCaughtUp(t *testing.T) {
 func TestPromotionReportsWhyItWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var stderr strings.Builder
-		a := &app{process: process{stderr: &stderr}, timeout: time.Second}
+		a := &app{stderr: &stderr, timeout: time.Second}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		assert.Error(t, a.promote(ctx, viewCluster{}, "n4"))
@@ -107,7 +107,7 @@ func TestMemberReplaceReportsNoOp(t *testing.T) {
 // learner may just be outdated, so the wait continues. But if the learner was listed before, it has been removed, and
 // the wait must end.
 func TestLearnerRemovalEndsWait(t *testing.T) {
-	p := learnerProgress{app: &app{process: process{stderr: new(strings.Builder)}}, id: "n4"}
+	p := learnerProgress{app: &app{stderr: new(strings.Builder)}, id: "n4"}
 	members := []client.Member{{ID: "n1", Role: "leader", AppliedIndex: 5000}, {ID: "n4", Role: "learner"}}
 	with, without := client.Status{Members: members}, client.Status{Members: members[:1]}
 	if p.observe(without) || p.observe(with) {

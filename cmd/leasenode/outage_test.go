@@ -39,7 +39,7 @@ func TestOutageIsReportedWhileWaiting(t *testing.T) {
 			// "lock" waits for the lease of "second". Only its first step runs, which acquires the key.
 			partitionLater()
 			var stderr logtest.Buffer
-			a := &app{process: process{stderr: &stderr}, endpoints: strings.Split(endpoints, ", "), timeout: 5 * time.Second}
+			a := &app{stderr: &stderr, endpoints: strings.Split(endpoints, ", "), timeout: 5 * time.Second}
 			r := &lockCall{app: a, key: "k", waitsForever: true, quiet: true}
 			waiter := a.newWaitingClient(fakeCluster{Store: store}, r.key, r.print)
 			h, err := holder.New(waiter, holder.Config{Owner: "third", TTL: time.Minute})
@@ -58,7 +58,7 @@ func TestRejectionIsNotAnOutage(t *testing.T) {
 	for _, rejection := range []error{&lease.WrongClusterError{}, &lease.RolledBackError{}} {
 		synctest.Test(t, func(t *testing.T) {
 			var stderr logtest.Buffer
-			a := &app{process: process{stderr: &stderr}, timeout: time.Second}
+			a := &app{stderr: &stderr, timeout: time.Second}
 			waiter := a.newWaitingClient(nil, "k", a.notice)
 			waiter.observe(lease.ErrUnavailable)
 			waiter.observe(rejection)

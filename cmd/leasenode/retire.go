@@ -104,7 +104,7 @@ func (a *app) retire(ctx context.Context, c clusterClient, req lease.RetireReque
 
 // forEachPage calls do with the keys of each page of a listing.
 func (a *app) forEachPage(ctx context.Context, c clusterClient, prefix string, do func(keys []string) error) error {
-	for page, err := range a.listPages(ctx, c, keySelection{ListRequest: lease.ListRequest{Prefix: prefix}}) {
+	for page, err := range a.listPages(ctx, c, keySelection{Prefix: prefix}) {
 		if err != nil {
 			return err
 		}

@@ -1,6 +1,8 @@
 package main
 
 import (
+	"maps"
+
 	"github.com/leasenode/leasenode/holder/client"
 )
 
@@ -90,8 +92,6 @@ func statusOf(s client.Status) statusJSON {
 			Unauthenticated: m.Unauthenticated,
 		})
 	}
-	for id, digest := range s.Digests {
-		result.Digests[id] = digest
-	}
+	maps.Copy(result.Digests, s.Digests)
 	return result
 }

@@ -257,7 +257,7 @@ func TestStatusCombinesPrioritiesBeforeBootstrap(t *testing.T) {
 	viewOf := func(i int) view {
 		members := []client.Member{{ID: "n1"}, {ID: "n2"}, {ID: "n3"}}
 		members[i].APIAddr, members[i].Priority = "h:1", 10
-		return view{Status: client.Status{Members: members}}
+		return view{Members: members}
 	}
 	v := viewOf(0)
 	v.improveWith(viewOf(1))

@@ -41,7 +41,7 @@ func TestTakeOverEvictsNoOwnerThatItMayNotAsk(t *testing.T) {
 		store := leasetest.NewMemory(lease.NewSystemClock())
 		_, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "s/k", Owner: "o", TTL: time.Minute, RequestID: "r"})
 		require.NoError(t, err)
-		a := &app{process: process{stderr: io.Discard}, timeout: time.Minute}
+		a := &app{stderr: io.Discard, timeout: time.Minute}
 		cluster := guardedCluster{fakeCluster{Store: store, Watcher: store}, membership, evicting}
 		err = a.takeOver(t.Context(), cluster, "s/k", byHandover, func(*holder.Lease) error { return nil })
 		require.ErrorIs(t, err, want)

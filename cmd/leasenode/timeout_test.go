@@ -212,7 +212,7 @@ func TestLockSharesItsTimeoutAmongTheNodes(t *testing.T) {
 		}))
 		require.NoError(t, err)
 		defer c.Close()
-		a := &app{process: process{stderr: &logtest.Buffer{}}, timeout: time.Second}
+		a := &app{stderr: &logtest.Buffer{}, timeout: time.Second}
 		_, err = awaitLock(t, &lockCall{app: a, key: "k", waitsForever: true}, c)
 		assert.Equal(t, lease.CodeUnavailable, lease.CodeOf(err), "error code")
 		mu.Lock()
@@ -229,7 +229,7 @@ func TestLockTimeoutCoversOnlyFirstResponse(t *testing.T) {
 		_, err := store.Acquire(t.Context(), lease.AcquireRequest{Key: "k", Owner: "other", TTL: time.Minute})
 		require.NoError(t, err)
 		var stderr logtest.Buffer
-		a := &app{process: process{stderr: &stderr}, timeout: 5 * time.Second}
+		a := &app{stderr: &stderr, timeout: 5 * time.Second}
 		l, err := awaitLock(t, &lockCall{app: a, key: "k", waitsForever: true}, fakeCluster{Store: store})
 		require.NoError(t, err)
 		assert.Equal(t, uint64(2), l.Epoch(), "epoch")

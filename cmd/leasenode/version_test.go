@@ -43,7 +43,7 @@ func TestVersionOf(t *testing.T) {
 		},
 	} {
 		info := &debug.BuildInfo{GoVersion: "go1.26", Main: debug.Module{Version: c.module}}
-		for _, setting := range strings.Fields(c.vcs) {
+		for setting := range strings.FieldsSeq(c.vcs) {
 			key, value, _ := strings.Cut(setting, "=")
 			info.Settings = append(info.Settings, debug.BuildSetting{Key: key, Value: value})
 		}

@@ -115,7 +115,7 @@ func TestPinnedConnAcceptsNothingFromARollbackOn(t *testing.T) {
 	c, err := Dial([]string{"127.0.0.1:1"})
 	require.NoError(t, err)
 	defer c.Close()
-	node := &stampingConn{stamp: stamp{clusterID: "a", index: 9}}
+	node := &stampingConn{clusterID: "a", index: 9}
 	service := leasepb.NewLeaseServiceClient(c.conns.pinned(node))
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel() // so that the client does not wait for news of a restore

@@ -312,12 +312,12 @@ func TestInspectShowsTheLeaderAndTheFailback(t *testing.T) {
 		f.joinOne(config{Service: "s", Keys: keys(1), Address: "b", Priority: 3})
 		time.Sleep(2 * time.Second)
 		require.Equal(f, []ondemand.ReplicaInfo{
-			{Peer: ondemand.Peer{Address: "a"}, Accepting: true, Leads: "k/0"},
-			{Peer: ondemand.Peer{Address: "b"}, Accepting: true, Priority: 3, FailbackDue: true, FailbackIn: 7 * time.Second},
+			{Address: "a", Accepting: true, Leads: "k/0"},
+			{Address: "b", Accepting: true, Priority: 3, FailbackDue: true, FailbackIn: 7 * time.Second},
 		}, inspect())
 
 		time.Sleep(10 * time.Second)
-		leader := ondemand.ReplicaInfo{Peer: ondemand.Peer{Address: "b"}, Accepting: true, Priority: 3, Leads: "k/0"}
+		leader := ondemand.ReplicaInfo{Address: "b", Accepting: true, Priority: 3, Leads: "k/0"}
 		require.Equal(f, leader, inspect()[1])
 		a.store.Partition()
 		time.Sleep(ttl + 3*time.Second)

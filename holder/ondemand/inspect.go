@@ -43,7 +43,7 @@ func Inspect(ctx context.Context, store lease.Store, service string) ([]ReplicaI
 	replicas := make([]ReplicaInfo, len(members))
 	for i, m := range members {
 		replicas[i] = ReplicaInfo{
-			Peer:      Peer{Name: m.Name, Owner: m.Owner, Address: m.Address, Status: m.Status},
+			Name: m.Name, Owner: m.Owner, Address: m.Address, Status: m.Status,
 			Accepting: m.Accepting, Draining: m.Draining, Suspect: m.Suspect,
 			Priority: m.Priority, Suspended: m.Failing, Leads: leaders[m.Owner],
 		}

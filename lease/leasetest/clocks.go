@@ -99,7 +99,7 @@ type JumpingClock struct {
 // NewJumpingClock returns a clock that is not armed, with a monotonic reading of
 // 0 and the given time of day.
 func NewJumpingClock(wall time.Time) *JumpingClock {
-	return &JumpingClock{ManualClock: ManualClock{wall: wall}}
+	return &JumpingClock{wall: wall}
 }
 
 // Arm schedules a single jump: after reads more calls to Monotonic, the next call first advances

@@ -64,16 +64,14 @@ func (m *Memory) logLocked(s entryTime, after lease.Record, mutation protocol.Mu
 	e := logged{
 		number:    m.historyCount,
 		requestID: mutation.RequestID,
-		HistoryEntry: lease.HistoryEntry{
-			Index:   m.index,
-			Op:      mutation.Op,
-			Key:     mutation.Key,
-			Owner:   mutation.Owner,
-			Epoch:   after.Epoch,
-			Session: after.Session,
-			At:      s.now,
-			Wall:    s.wall,
-		},
+		Index:     m.index,
+		Op:        mutation.Op,
+		Key:       mutation.Key,
+		Owner:     mutation.Owner,
+		Epoch:     after.Epoch,
+		Session:   after.Session,
+		At:        s.now,
+		Wall:      s.wall,
 	}
 	m.log = append(m.log, e)
 	if len(m.log) > maxLogged {

@@ -201,8 +201,7 @@ func TestMemoryGrantsEachEpochOnce(t *testing.T) {
 func contend(t *testing.T, store lease.Store, req lease.AcquireRequest) lease.Result {
 	ctx := t.Context()
 	result, err := store.Acquire(ctx, req)
-	var held *lease.HeldError
-	if errors.As(err, &held) {
+	if _, ok := errors.AsType[*lease.HeldError](err); ok {
 		return lease.Result{}
 	}
 	if err != nil {

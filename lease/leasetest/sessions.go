@@ -64,7 +64,7 @@ type sessions struct {
 func (t *sessions) open(req lease.OpenSessionRequest, now lease.Instant) lease.SessionResult {
 	maps.DeleteFunc(t.byID, func(_ lease.SessionID, s *session) bool { return s.Until <= now })
 	t.last++
-	s := &session{Session: lease.Session{ID: t.last, Owner: req.Owner, TTL: req.TTL}}
+	s := &session{ID: t.last, Owner: req.Owner, TTL: req.TTL}
 	t.byID[s.ID] = s
 	return s.renew(now)
 }

@@ -87,10 +87,10 @@ func (s scale) newWorld(t *testing.T, seed uint64) *world {
 	w := &world{t: t, seed: seed, random: rand.New(rand.NewPCG(seed, 1)), seen: map[string]int{}}
 	w.scale = s
 	w.core = core.New(core.Config{
-		Owner:  owner,
-		Timing: core.Timing{TTL: s.ttl, Margin: s.margin},
-		Seed:   seed,
-		Emit:   w.publish,
+		Owner: owner,
+		TTL:   s.ttl, Margin: s.margin,
+		Seed: seed,
+		Emit: w.publish,
 	})
 	w.pause(time.Hour)
 	return w

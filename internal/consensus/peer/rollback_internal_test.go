@@ -36,7 +36,7 @@ func TestRollbackIsDetectedAfterAnyNumberOfStarts(t *testing.T) {
 
 func TestLogMustReachTheProgressExactly(t *testing.T) {
 	for _, applied := range []uint64{1, 2, 1 << 32, 1<<53 + 1} {
-		i := Identity{startHistory: startHistory{Progress: applied}}
+		i := Identity{Progress: applied}
 		for _, end := range []uint64{0, applied - 1, applied, applied + 1} {
 			require.Equal(t, end < applied, i.ShortLogEvidence(end) != "", "applied %d, log ends at %d", applied, end)
 		}

@@ -193,8 +193,7 @@ func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, erro
 // tripOnDiskFailure trips the fail-stop if err comes from a system call, and returns the error for the caller. If the
 // call merely ran out of a resource, such as disk space, only the snapshot fails: nothing depends on an unfinished one.
 func (s *snapshotStore) tripOnDiskFailure(err error) error {
-	var errno syscall.Errno
-	if !errors.As(err, &errno) {
+	if _, ok := errors.AsType[syscall.Errno](err); !ok {
 		return err
 	}
 	for _, transient := range []error{syscall.ENOSPC, syscall.EDQUOT, syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM} {

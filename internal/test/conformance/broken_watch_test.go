@@ -577,16 +577,14 @@ func reportsCompactedAsInvalid(err error) error {
 }
 
 func misstatesTheOldest(err error) error {
-	var compactedErr *lease.CompactedError
-	if errors.As(err, &compactedErr) {
+	if compactedErr, ok := errors.AsType[*lease.CompactedError](err); ok {
 		return &lease.CompactedError{After: compactedErr.After, Oldest: compactedErr.After}
 	}
 	return err
 }
 
 func understatesTheOldest(err error) error {
-	var compactedErr *lease.CompactedError
-	if errors.As(err, &compactedErr) {
+	if compactedErr, ok := errors.AsType[*lease.CompactedError](err); ok {
 		oldest := compactedErr.Oldest
 		oldest.Index--
 		return &lease.CompactedError{After: compactedErr.After, Oldest: oldest}

@@ -3,6 +3,7 @@ package crashtest_test
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"testing"
@@ -146,9 +147,7 @@ func (l *queueLoad) grantCounts() map[string]int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	grants := map[string]int{}
-	for owner, n := range l.grants {
-		grants[owner] = n
-	}
+	maps.Copy(grants, l.grants)
 	return grants
 }
 

@@ -65,12 +65,7 @@ func leavesEntry(op history.Op) bool {
 }
 
 func anyChanged(ops []history.Op) bool {
-	for _, op := range ops {
-		if isAckedChange(op) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(ops, isAckedChange)
 }
 
 // change describes a mutation by the fields that both a history entry and a response have, so that the two can

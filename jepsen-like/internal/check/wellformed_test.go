@@ -1,6 +1,7 @@
 package check_test
 
 import (
+	"maps"
 	"slices"
 	"testing"
 	"time"
@@ -70,9 +71,7 @@ func editedLines() map[string]historyEdit {
 		cases["an operation with "+what] = change
 	}
 
-	for what, change := range malformedMarks() {
-		cases[what] = change
-	}
+	maps.Copy(cases, malformedMarks())
 	return cases
 }
 

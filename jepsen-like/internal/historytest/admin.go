@@ -53,7 +53,7 @@ func (s *adminStore) do(m protocol.Mutation) (lease.Result, error) {
 	s.index++
 	k := s.keys[m.Key]
 	if k == nil {
-		k = &keyState{Record: lease.Record{Key: m.Key}}
+		k = &keyState{Key: m.Key}
 	}
 	switch m.Op {
 	case lease.OpAcquire:

@@ -97,7 +97,7 @@ func NewCluster(cfg Config) (*Cluster, error) {
 		m := &machine{
 			cluster: c,
 			host:    host(i),
-			limits:  limits{tuning: cfg.Tuning},
+			tuning:  cfg.Tuning,
 			drift:   drawDrift(random, nodeDrift),
 			config: node.Config{
 				ID:       nodeName(i),

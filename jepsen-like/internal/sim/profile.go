@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 )
@@ -94,9 +95,10 @@ func drawPriority(seed uint64, i int) int {
 
 // Describe returns what a seed enables, and the limits of its nodes.
 func Describe(seed uint64, nodes int) string {
-	text := fmt.Sprintf("%+v\n", drawProfile(seed))
+	var text strings.Builder
+	text.WriteString(fmt.Sprintf("%+v\n", drawProfile(seed)))
 	for i := range nodes {
-		text += fmt.Sprintf("%s: priority %d, %+v\n", nodeName(i), drawPriority(seed, i), drawLimits(seed, i))
+		text.WriteString(fmt.Sprintf("%s: priority %d, %+v\n", nodeName(i), drawPriority(seed, i), drawLimits(seed, i)))
 	}
-	return text
+	return text.String()
 }

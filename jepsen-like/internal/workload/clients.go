@@ -56,7 +56,7 @@ func Clients(ctx context.Context, o ClientOptions) {
 			name:          clientName(n),
 			known:         map[string]knowledge{},
 			random:        rand.New(rand.NewPCG(o.Seed, uint64(n)+clientStream)),
-			invoker:       invoker{now: o.Now, timeout: o.Timeout, sink: o.Sink},
+			now:           o.Now, timeout: o.Timeout, sink: o.Sink,
 		}
 		all.Go(func() { c.loop(ctx) })
 	}

@@ -1,6 +1,7 @@
 package webui_test
 
 import (
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -17,9 +18,7 @@ import (
 func get(t *testing.T, method, path string, header http.Header) *http.Response {
 	t.Helper()
 	r := httptest.NewRequest(method, path, nil)
-	for name, values := range header {
-		r.Header[name] = values
-	}
+	maps.Copy(r.Header, header)
 	recorder := httptest.NewRecorder()
 	webui.New().ServeHTTP(recorder, r)
 	return recorder.Result()

@@ -16,7 +16,7 @@ func TestGoldenReport(t *testing.T) {
 	want := Report{
 		Term: 1, IsLeader: true, Campaigning: true, Leaderless: true, LastTerm: 2, LastIndex: 3, Electable: true,
 		Attempts: 4, QuorumRoundTrip: 5,
-		Progress: Progress{Serving: true, WriteLatency: 6, CommitLatency: 7, Stalled: 8, CPUDelay: 9},
+		Serving: true, WriteLatency: 6, CommitLatency: 7, Stalled: 8, CPUDelay: 9,
 	}
 	var wire bytes.Buffer
 	require.NoError(t, json.NewEncoder(&wire).Encode(want))

@@ -37,8 +37,8 @@ func TestHeartbeatsTakeNoFastPath(t *testing.T) {
 	go func() {
 		var resp raft.AppendEntriesResponse
 		heartbeat := &raft.AppendEntriesRequest{
-			RPCHeader: raft.RPCHeader{ProtocolVersion: 3, ID: []byte("n1"), Addr: []byte("n1")},
-			Term:      3,
+			ProtocolVersion: 3, ID: []byte("n1"), Addr: []byte("n1"),
+			Term: 3,
 		}
 		responded <- from.AppendEntries("n2", to.LocalAddr(), heartbeat, &resp)
 	}()

@@ -62,7 +62,7 @@ const keepRunning = "exec sleep 60"
 
 // shellNode returns a node that runs a shell script, in a cluster from shellCluster.
 func shellNode(t *testing.T, id, script string) node {
-	return node{Node: proccluster.Node{ID: id, Log: filepath.Join(t.TempDir(), "log")}, args: []string{"-c", script}}
+	return node{ID: id, Log: filepath.Join(t.TempDir(), "log"), args: []string{"-c", script}}
 }
 
 // shellCluster returns a cluster without nodes, which can queue the exits of maxExits processes.
@@ -116,7 +116,7 @@ func TestStartWaitsForAll(t *testing.T) {
 	degraded.Members = []client.Member{{ID: "n1", Healthy: true}, {ID: "n2"}}
 	c := &cluster{
 		cfg:   configWith(client.Status{}, leaderless, degraded, healthy),
-		nodes: []node{{Node: proccluster.Node{ID: "n1"}}, {Node: proccluster.Node{ID: "n2"}}},
+		nodes: []node{{ID: "n1"}, {ID: "n2"}},
 	}
 	status, err := c.awaitReady(t.Context())
 	if err != nil || !status.Members[1].Healthy || status.Leader != "n1" {

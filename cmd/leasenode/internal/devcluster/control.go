@@ -147,7 +147,7 @@ func (s *controlServer) serve(ctx context.Context, conn net.Conn) controlReply {
 	if err != nil {
 		return controlReply{Error: err.Error()}
 	}
-	return controlReply{Added: Added{ID: r.run.node.ID, PID: r.run.PID(), Endpoints: r.endpoints}}
+	return controlReply{ID: r.run.node.ID, PID: r.run.PID(), Endpoints: r.endpoints}
 }
 
 // Restart restarts a node of the cluster running in dir. It returns the new process ID once the

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"slices"
+	"strings"
 	"syscall"
 )
 
@@ -41,14 +42,14 @@ func startCommand(args, env []string) (int, error) {
 	// name lock, the guard's parent, they must be changed to name the command, whose ID is not known before it
 	// starts. So a shell sets them to its own ID ($$), and then replaces itself with the command, which keeps that
 	// ID. LISTEN_PIDFDID identifies lock in another way, so it is removed.
-	exports := ""
+	var exports strings.Builder
 	for _, name := range []string{"LISTEN_PID", "WATCHDOG_PID"} {
 		if slices.Contains(env, fmt.Sprintf("%s=%d", name, os.Getppid())) {
-			exports += "export " + name + "=$$; "
+			exports.WriteString("export " + name + "=$$; ")
 		}
 	}
-	if exports != "" {
-		script := exports + `unset LISTEN_PIDFDID; exec "$@"`
+	if exports.String() != "" {
+		script := exports.String() + `unset LISTEN_PIDFDID; exec "$@"`
 		path = shell
 		args = append([]string{"sh", "-c", script, "sh"}, args...)
 	}
@@ -84,8 +85,7 @@ func notExecutable(command string, err error) *ExitError {
 	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist) {
 		code = ExitNotFound
 	}
-	var inner *exec.Error
-	if errors.As(err, &inner) {
+	if inner, ok := errors.AsType[*exec.Error](err); ok {
 		err = inner.Err
 	}
 	return &ExitError{Code: code, Err: fmt.Errorf("cannot run %q: %w", command, err)}
