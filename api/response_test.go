@@ -138,9 +138,7 @@ func heap() int {
 // Clients send batches over TCP and read no responses; some stop reading the socket. The heap must
 // stay bounded, and another client's renewals must succeed.
 func TestUnreadBatchesUseBoundedMemory(t *testing.T) {
-	if testing.Short() {
-		t.Skip("it measures the heap for seconds; TestUnreadSmallResponsesStayWithinTheBudget has the budget")
-	}
+	testsize.Full(t, "it measures the heap for seconds; TestUnreadSmallResponsesStayWithinTheBudget has the budget")
 	const budget, connections, perConn = 16 << 20, 6, 15 // 370 MB of responses
 	n := startWith(t, "n1", func(f *fakeNode, node *api.Config) {
 		f.leads = true

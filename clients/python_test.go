@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/clustertest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 func findPython(modules ...string) ([]byte, error) {
@@ -49,9 +50,7 @@ func webURL(cluster *clustertest.Cluster) string { return "http://" + cluster.No
 
 func longParallel(t *testing.T) {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("takes long; make test-long runs it")
-	}
+	testsize.Full(t, "takes long; make test-long runs it")
 	t.Parallel()
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/proctest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 // quickStarts returns the code blocks of a page that start with prefix.
@@ -31,9 +32,7 @@ func quickStarts(t *testing.T, page, prefix string) (blocks [][]byte) {
 }
 
 func TestGoQuickStart(t *testing.T) {
-	if testing.Short() {
-		t.Skip("builds another module")
-	}
+	testsize.Full(t, "builds another module")
 	t.Parallel()
 	project := t.TempDir()
 	cluster := scenarioCluster(t, 1)
@@ -55,9 +54,7 @@ func TestGoQuickStart(t *testing.T) {
 }
 
 func TestTypeScriptQuickStart(t *testing.T) {
-	if testing.Short() {
-		t.Skip("packs and installs the package")
-	}
+	testsize.Full(t, "packs and installs the package")
 	t.Parallel()
 	proctest.RequireTypeScript(t, "typescript")
 	project := t.TempDir()

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/issuertest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 // typeScriptCalls calls and watches for the given seconds, and fails if either does.
@@ -47,9 +48,7 @@ with leasenode.Client(sys.argv[1:2], ssl=tls, token=token) as client:
 // Each client runs for three lifetimes of a token, while issuer.Project keeps replacing its token file. It succeeds
 // only if it reads the file again.
 func TestClientsRereadTheirToken(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for several tokens to expire")
-	}
+	testsize.Full(t, "waits for several tokens to expire")
 	issuer := issuertest.Start(t)
 	dir := newAuthority(t)
 	policy := filepath.Join(dir, "policy.yaml")

@@ -10,6 +10,7 @@ import (
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/protocol"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -49,9 +50,7 @@ func retireAll(m *machine, keys []string) {
 // Retiring a key deletes its record. The test adds and retires 20 MiB of keys three times. The state file must reuse
 // that space instead of growing, and must shrink when it is rebuilt from a snapshot.
 func TestStateFileReclaimsSpaceOfRetiredKeys(t *testing.T) {
-	if testing.Short() {
-		t.Skip("fills a large state file")
-	}
+	testsize.Full(t, "fills a large state file")
 	m := openMachine(t, fsm.Settings{})
 	// churn adds and retires keys, and returns the size of the state file.
 	churn := func(prefix string) int64 {

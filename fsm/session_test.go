@@ -230,9 +230,7 @@ func TestSessionExpiryReportsEveryKey(t *testing.T) {
 // The heap must grow by fewer bytes per lease than a key has. In "tombstones", each lease has a session of its own,
 // which expires with the next entry but is kept because the lease's record names it.
 func TestAttachedLeasesAndTombstonesStayOnDisk(t *testing.T) {
-	if testing.Short() {
-		t.Skip("fills a large state file")
-	}
+	testsize.Full(t, "fills a large state file")
 	const n = 10_000
 	key := func(i int) string { return benchKey(i) + strings.Repeat("k", 20) }
 	for name, fill := range map[string]func(*machine){

@@ -20,6 +20,7 @@ import (
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/protocol"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -400,9 +401,7 @@ func checksum(data []byte) []byte { return binary.BigEndian.AppendUint64(nil, xx
 
 // The heap limit is much smaller than the state.
 func TestSnapshotMemoryIsBounded(t *testing.T) {
-	if testing.Short() {
-		t.Skip("writes 200,000 records")
-	}
+	testsize.Full(t, "writes 200,000 records")
 	const records, perEntry, limit = 200_000, 2000, 24 << 20
 	m := openMachine(t, fsm.Settings{})
 	for i := range records / perEntry {

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -119,9 +120,7 @@ func (pausedStore) BatchRenew(_ context.Context, reqs []lease.RenewRequest) ([]l
 // A holder without a session has 40 batches of leases, and every batch hangs. It must have at most 32 in flight. All
 // leases are fenced meanwhile, and must resume when the store responds again.
 func TestLargeHolderLimitsItsRequestsAndResumes(t *testing.T) {
-	if testing.Short() {
-		t.Skip("needs many leases")
-	}
+	testsize.Full(t, "needs many leases")
 	withLiveHarness(t, func(t *testing.T, w *harness) {
 		const n = 40 * lease.MaxBatchRenew
 		w.faulty = leasetest.NewFaulty(pausedStore{})

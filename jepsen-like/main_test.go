@@ -17,6 +17,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/internal/test/proctest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 // TestMain lets the test binary also act as a holder or application process.
@@ -51,9 +52,7 @@ var binaries proctest.Binaries
 // skipIfShort skips a slow test under -short.
 func skipIfShort(t *testing.T) {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	testsize.Full(t, "slow")
 }
 
 // clusterSlots limits the tests to two concurrent clusters.

@@ -23,6 +23,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy"
@@ -477,9 +478,7 @@ func TestAlarmsThatCannotBeReadAreLoggedOnce(t *testing.T) {
 }
 
 func TestAlarmsYieldToRequestsAndRespectTheCapacity(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts hundreds of tenants")
-	}
+	testsize.Full(t, "starts hundreds of tenants")
 	simulateAlarms(t, func(s *notesService) {
 		s.config.MaxKeys, s.config.IdleTimeout = 20, time.Hour
 		tenants := 240

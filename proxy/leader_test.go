@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy"
 )
@@ -207,9 +208,7 @@ func TestLeaderRunsAgainWithoutARequest(t *testing.T) {
 }
 
 func TestLeaderStartWithoutATimeLimitSaysWhatIsMissing(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates an hour")
-	}
+	testsize.Full(t, "simulates an hour")
 	simulate(t, func(s *service) {
 		s.logsInfo = true
 		s.config.StartTimeout = 0

@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
@@ -75,9 +76,7 @@ func TestStandbyThatCannotKeepItsCopySaysSoAndTakesOver(t *testing.T) {
 }
 
 func TestOwnerStoresVanishedFilesWithinAnHour(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates two hours")
-	}
+	testsize.Full(t, "simulates two hours")
 	simulateNotes(t, func(s *notesService) {
 		s.startLeader()
 		for range 2 {

@@ -16,6 +16,7 @@ import (
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/test/mutants"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
 )
@@ -62,9 +63,7 @@ func TestUndecodableEntryIsNotProposed(t *testing.T) {
 // edited sources, which pretend that the next version introduces evict and the setting retire-after-ms. It then runs
 // the tests in testdata/nextversion_test.go.
 func TestNextEntryVersion(t *testing.T) {
-	if testing.Short() {
-		t.Skip("compiles another version of the package")
-	}
+	testsize.Full(t, "compiles another version of the package")
 	overlay := nextVersionOverlay(t)
 	args := []string{"test", "-overlay", overlay, "-vet=off", "-count=1", "-v", "-run=^TestNextVersion", "."}
 	out, err := exec.CommandContext(t.Context(), "go", args...).CombinedOutput()

@@ -16,6 +16,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/base/flow"
 	"github.com/leasenode/leasenode/internal/protocol"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -301,9 +302,7 @@ func TestHandoffCostsOneEntry(t *testing.T) {
 }
 
 func TestTooManyWaiters(t *testing.T) {
-	if testing.Short() {
-		t.Skip("the race detector takes long for so many; node has a test of their bound in bytes")
-	}
+	testsize.Full(t, "the race detector takes long for so many; node has a test of their bound in bytes")
 	withHeldKey(t, 1, func(t *testing.T, c *cluster, l *member) {
 		ctx, cancel := context.WithCancel(context.Background())
 		defer cancel()

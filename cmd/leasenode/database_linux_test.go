@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/testcluster"
 )
 
@@ -329,9 +330,7 @@ func TestDatabaseCommandsTakeATenantFromItsOwner(t *testing.T) {
 }
 
 func TestProxyBalancesTenantsWithTheirDatabases(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for balancing to begin")
-	}
+	testsize.Full(t, "waits for balancing to begin")
 	s := newNotesService(t)
 	a := s.startProxy()
 	keys := strings.Split("abcdefgh", "")

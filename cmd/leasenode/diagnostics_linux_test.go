@@ -25,6 +25,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/portblock"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/porttest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 // A command must keep working, and be able to exit, even if nobody reads its logs. Most of these tests therefore run
@@ -88,9 +89,7 @@ func TestServeWithUnreadOutput(t *testing.T) {
 }
 
 func TestDevWithUnreadOutput(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for two flushes")
-	}
+	testsize.Full(t, "waits for two flushes")
 	t.Parallel()
 	forUnreadPipes(t, func(t *testing.T, unread func(*exec.Cmd)) {
 		d := &devCluster{dir: t.TempDir(), nodes: 1, api: porttest.Row(t, 2*devcluster.MaxNodes)}
@@ -152,9 +151,7 @@ func TestHangupReloadsCertificates(t *testing.T) {
 
 // A file size limit of zero makes the node's next write fail. It must exit even if nobody reads its log.
 func TestStorageFailureStopsNode(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for a flush")
-	}
+	testsize.Full(t, "waits for a flush")
 	t.Parallel()
 	failStorage := func(t *testing.T, change func(*exec.Cmd)) string {
 		d := &devCluster{nodes: 1, api: porttest.Row(t, 2)}

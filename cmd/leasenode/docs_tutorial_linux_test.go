@@ -17,19 +17,16 @@ import (
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/devcluster"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/porttest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 func TestTutorialPrintsWhatItShows(t *testing.T) {
-	if testing.Short() {
-		t.Skip("needs Python and curl, and waits for a lease to expire")
-	}
+	testsize.Full(t, "needs Python and curl, and waits for a lease to expire")
 	runPage(t, "../../docs/getting-started/tutorial.md", "kill -9")
 }
 
 func TestAlarmsGuidePrintsWhatItShows(t *testing.T) {
-	if testing.Short() {
-		t.Skip("needs Python and curl, and waits for alarms")
-	}
+	testsize.Full(t, "needs Python and curl, and waits for alarms")
 	runPage(t, "../../docs/guides/alarms.md", "--alarm")
 }
 
@@ -58,9 +55,7 @@ func runPage(t *testing.T, path, text string) {
 
 // The README runs in two terminals: one for its first command, and one for the rest.
 func TestReadmePrintsWhatItShows(t *testing.T) {
-	if testing.Short() {
-		t.Skip("needs make and curl, and runs a chaos test")
-	}
+	testsize.Full(t, "needs make and curl, and runs a chaos test")
 	t.Parallel()
 	ports := porttest.Row(t, 2*devcluster.MaxNodes)
 	nodes := strings.NewReplacer(":7201", fmt.Sprint(":", ports), ":7202", fmt.Sprint(":", ports+1),

@@ -11,6 +11,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/portblock"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/porttest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 // "leasenode kubernetes join" must make a node a voter, whatever the cluster already knows of it. The node n4 starts
@@ -20,9 +21,7 @@ import (
 //	replaced  n4 is a member, but has lost its data.
 //	added     n4 has been removed.
 func TestKubernetesJoinAddsAndReplaces(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts processes")
-	}
+	testsize.Full(t, "starts processes")
 	t.Parallel()
 	d := startDev(t, 3)
 	peerAddrOfN1 := portblock.Addr(d.api + devcluster.MaxNodes)

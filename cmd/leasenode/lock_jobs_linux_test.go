@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/base/quote"
 	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 // In each round, three hosts start the same short job a second apart, as cron would, and it must run only once.
@@ -20,9 +21,7 @@ import (
 // The lease's TTL has passed when the third host starts, so only --at-least keeps that host out. In the second round,
 // the leader also fails between the first two hosts. d.advance moves the cluster clock forward.
 func TestLockRunsAJobOncePerRound(t *testing.T) {
-	if testing.Short() {
-		t.Skip("each round takes 2 s")
-	}
+	testsize.Full(t, "each round takes 2 s")
 	t.Parallel()
 	d := startDev(t, 3, "--test-clock")
 	for round := range 3 {
@@ -56,9 +55,7 @@ func TestLockRunsAJobOncePerRound(t *testing.T) {
 // with 8 if its key and slot do not match, and with 9 if the directory of its slot exists, which means that the slot is
 // in use. It keeps the slot until the test creates the file "go".
 func lockSlots(t *testing.T, d *devCluster) {
-	if testing.Short() {
-		t.Skip("starts dozens of processes")
-	}
+	testsize.Full(t, "starts dozens of processes")
 	dir := t.TempDir()
 	script := "cd " + quote.ShellWord(dir) + `
 case $LEASENODE_KEY:$LEASENODE_SLOT in pool/0:0|pool/1:1|pool/2:2) ;; *) exit 8; esac

@@ -13,6 +13,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 // TestVersionOf checks the version of builds without the variables of make.
@@ -66,9 +68,7 @@ func TestVersionJSON(t *testing.T) {
 
 // TestMakeBuildEmbedsCommit uses the Makefile to build a stub that prints the version variables.
 func TestMakeBuildEmbedsCommit(t *testing.T) {
-	if testing.Short() {
-		t.Skip("compiles the standard library again, with -trimpath")
-	}
+	testsize.Full(t, "compiles the standard library again, with -trimpath")
 	for _, tool := range []string{"make", "git"} {
 		if _, err := exec.LookPath(tool); err != nil {
 			t.Skipf("%s is not installed", tool)

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 const root = "../.."
@@ -19,9 +21,7 @@ var images = sync.OnceValues(func() ([]byte, error) {
 // needEngine skips the test where there is no container engine, and builds the images.
 func needEngine(t *testing.T) {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("starts containers")
-	}
+	testsize.Full(t, "starts containers")
 	for _, args := range [][]string{{"info"}, {"compose", "version"}} {
 		if out, err := exec.CommandContext(t.Context(), "docker", args...).CombinedOutput(); err != nil {
 			t.Skipf("needs a container engine with Compose: docker %s: %v: %s", strings.Join(args, " "), err, lastLine(out))

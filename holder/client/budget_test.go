@@ -27,6 +27,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -288,9 +289,7 @@ func (r *replica) wantServedSince(t *testing.T, since time.Time) {
 
 // If any kind of traffic bypassed the budget, it would add at least a request every few seconds.
 func TestOutageCostsOneRequestPerSecond(t *testing.T) {
-	if testing.Short() {
-		t.Skip("simulates eight outages of ten minutes")
-	}
+	testsize.Full(t, "simulates eight outages of ten minutes")
 	for name, fail := range map[string]func(*meteredCluster){
 		"no leader":  func(m *meteredCluster) { rejectWith(lease.ErrUnavailable, m.nodes...) },
 		"overloaded": func(m *meteredCluster) { delayResponses(time.Hour, m.nodes...) },

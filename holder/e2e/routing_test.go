@@ -25,6 +25,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy"
@@ -107,9 +108,7 @@ type grant struct {
 
 // startFleet starts a cluster and three replicas, and sends a first request for every tenant.
 func startFleet(t *testing.T) *fleet {
-	if testing.Short() {
-		t.Skip("takes up to 45 s")
-	}
+	testsize.Full(t, "takes up to 45 s")
 	f := &fleet{
 		cluster:       startCluster(t),
 		entryReplicas: 3,

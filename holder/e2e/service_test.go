@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/jepsen-like/reporter"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -195,9 +196,7 @@ func (s *service) sleep(d time.Duration) {
 //	kept  every lease must survive the fault
 //	lost  the extra time allowed, in which the leases of a failed replica expire
 func TestTenantServiceSurvivesFaults(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow; other tests cover each fault separately")
-	}
+	testsize.Full(t, "slow; other tests cover each fault separately")
 	s := startService(t)
 	for _, e := range []event{
 		{name: "the leader is killed", kept: true, inject: func(s *service) {

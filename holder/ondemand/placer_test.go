@@ -17,6 +17,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -243,9 +244,7 @@ func TestBalancingPacesStreams(t *testing.T) {
 }
 
 func TestBalancingMovesManyKeysWithEndlessCallers(t *testing.T) {
-	if testing.Short() {
-		t.Skip("moves 800 keys")
-	}
+	testsize.Full(t, "moves 800 keys")
 	withFleet(t, func(f *fleet) {
 		a := f.joinOne(config{})
 		for _, key := range keys(1600) { // more have to wait than a peer adopts at a time

@@ -11,14 +11,13 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
 // Startup reads the whole log, but retains only the entries that it must apply.
 func TestStartupDoesNotRetainLogInMemory(t *testing.T) {
-	if testing.Short() {
-		t.Skip("writes 100 MiB; TestLogSizeIsLimited covers the limits")
-	}
+	testsize.Full(t, "writes 100 MiB; TestLogSizeIsLimited covers the limits")
 	c := newCluster(t, 1)
 	c.Flags = func(int) []string {
 		return []string{"--snapshot-mib", "8", "--log-tail-mib", "1000"}

@@ -19,6 +19,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/proccluster"
 	"github.com/leasenode/leasenode/internal/test/clustertest"
 	"github.com/leasenode/leasenode/internal/test/memdir"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
 )
@@ -40,9 +41,7 @@ var releases = []release{
 // Two binaries from one tree agree on every format, even on one that has changed by accident. So this builds the
 // releases from their own commits.
 func TestReleasesStayCompatible(t *testing.T) {
-	if testing.Short() {
-		t.Skip("compiles each release")
-	}
+	testsize.Full(t, "compiles each release")
 	out, err := exec.Command("git", "-C", repository, "rev-parse", "--is-shallow-repository", "--show-prefix").Output()
 	if err != nil || strings.TrimSpace(string(out)) != "false" {
 		t.Skip("needs a clone with its whole history")

@@ -11,15 +11,14 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/base/proccluster"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
 )
 
 // The CLI replaces all three nodes five times while 64 clients write. No write fails and no epoch is skipped.
 func TestReplaceAllNodesFiveTimes(t *testing.T) {
-	if testing.Short() {
-		t.Skip("each node must keep up for 3 s; an integration test replaces all nodes once")
-	}
+	testsize.Full(t, "each node must keep up for 3 s; an integration test replaces all nodes once")
 	const size, rounds, writers = 3, 5, 64
 	c := newCluster(t, 2*size) // machines, of which half are in use
 	c.Peers = proccluster.ClusterFlag(c.Nodes[:size])

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/node"
 )
 
@@ -37,9 +38,7 @@ func (c balancerConn) RemoteAddr() net.Addr { return c.from }
 
 // On the fake clock, a request takes time only if a limit delays it.
 func TestAnonymousCallersShareLimitsOfTheirAddress(t *testing.T) {
-	if testing.Short() {
-		t.Skip("sends thousands of requests")
-	}
+	testsize.Full(t, "sends thousands of requests")
 	synctest.Test(t, func(t *testing.T) {
 		n := startPipeNode(t, func(cfg *node.Config, deps *node.Deps) {
 			cfg.ClientConnections = 8

@@ -27,6 +27,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/node"
 )
 
@@ -360,9 +361,7 @@ func unfinishedClientHello() []byte {
 // A client without credentials tries every attack on every target. None may cost the node much memory or CPU time.
 // The measurements cover the whole process, so the test must not be parallel.
 func TestAnonymousConnectionCostIsBounded(t *testing.T) {
-	if testing.Short() {
-		t.Skip("measures the heap for every attack")
-	}
+	testsize.Full(t, "measures the heap for every attack")
 	synctest.Test(t, func(t *testing.T) {
 		n := startPipeNode(t, nil)
 		defer n.Close()

@@ -17,6 +17,7 @@ import (
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/internal/test/conformance"
 	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
 )
@@ -76,9 +77,7 @@ func httpStore(t testing.TB, addr string) webStore {
 // The conformance suites run against a follower's HTTP API. They move the paused cluster clock
 // with Advance, and use Compact to push old watch events out of the nodes' small event logs.
 func TestConformanceOverHTTP(t *testing.T) {
-	if testing.Short() {
-		t.Skip("covered by TestHTTPLeaseLifecycle and the client tests")
-	}
+	testsize.Full(t, "covered by TestHTTPLeaseLifecycle and the client tests")
 	t.Parallel()
 	c := newCluster(t, 3)
 	c.pauseClock()

@@ -18,6 +18,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/test/issuertest"
 	"github.com/leasenode/leasenode/internal/test/nodetest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -124,9 +125,7 @@ func TestJWTIsUnavailableUntilTheNodeHasKeys(t *testing.T) {
 // reloads a rotating token file, and must see no error. The other keeps its first token, and must
 // be rejected even on streams that are already open.
 func TestJWTExpiryStopsOnlyClientsThatDoNotRotate(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for several tokens to expire")
-	}
+	testsize.Full(t, "waits for several tokens to expire")
 	t.Parallel()
 	const lifetime = 4 * time.Second
 	issuer := issuertest.Start(t)

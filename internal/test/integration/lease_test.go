@@ -6,15 +6,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
 )
 
 // Epochs continue across release, forget, snapshot transfer and a restart of all nodes.
 func TestEpochSurvivesSnapshotsAndRestarts(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow; make test-long runs it")
-	}
+	testsize.Full(t, "slow; make test-long runs it")
 	t.Parallel()
 	c := newCluster(t, 3)
 	c.configure = func(_ *node.Config, deps *node.Deps) {

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/peer"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
 	"github.com/leasenode/leasenode/raftnet"
@@ -135,9 +136,7 @@ func (c *logCluster) awaitCatchUp(i int) {
 
 // After 8 MiB of writes, each node must have a snapshot, a tail, at most 1 MiB to replay, and at most 5 MiB in all.
 func TestLogSizeIsLimited(t *testing.T) {
-	if testing.Short() {
-		t.Skip("TestMembershipSurvivesLogCompaction also covers compaction")
-	}
+	testsize.Full(t, "TestMembershipSurvivesLogCompaction also covers compaction")
 	t.Parallel()
 	c := startLogCluster(t, 1)
 	c.write(8 << 10)
@@ -177,9 +176,7 @@ func (c *logCluster) writeToSnapshot() {
 
 // Only a follower that is behind the retained log receives a snapshot.
 func TestFollowerCatchesUpFromLogTail(t *testing.T) {
-	if testing.Short() {
-		t.Skip("TestMembershipSurvivesLogCompaction covers compaction, and the simulation covers snapshot transfer")
-	}
+	testsize.Full(t, "TestMembershipSurvivesLogCompaction covers compaction, and the simulation covers snapshot transfer")
 	t.Parallel()
 	c := startLogCluster(t, 2)
 

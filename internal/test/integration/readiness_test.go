@@ -16,6 +16,7 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/node"
 )
 
@@ -128,9 +129,7 @@ func TestBlockedLeaderIsNotReady(t *testing.T) {
 }
 
 func TestLeaderWithoutAQuorumIsNotReadyBeforeRaftNotices(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for 2 s of silence")
-	}
+	testsize.Full(t, "waits for 2 s of silence")
 	t.Parallel()
 	c := newCluster(t, 3)
 	c.configure = func(_ *node.Config, deps *node.Deps) { deps.Tuning.ElectionTimeout = time.Minute }
@@ -145,9 +144,7 @@ func TestLeaderWithoutAQuorumIsNotReadyBeforeRaftNotices(t *testing.T) {
 
 // The leader loses its quorum, and later steps down. That ends its first problem, but does not make it ready.
 func TestLogResolvesAProblemOnlyWhenTheNodeIsReady(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for the leader to step down")
-	}
+	testsize.Full(t, "waits for the leader to step down")
 	t.Parallel()
 	c := newCluster(t, 3)
 	o := observe(c, nil)

@@ -23,6 +23,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/mutants"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 var (
@@ -45,9 +46,7 @@ type result struct {
 // TestMutants tests the tests. A mutant is a patch that puts one bug into the source. It is "caught" if the test that
 // it names then fails. Patches are applied through go build's -overlay flag, so the files stay unchanged.
 func TestMutants(t *testing.T) {
-	if testing.Short() {
-		t.Skip("compiles each mutant")
-	}
+	testsize.Full(t, "compiles each mutant")
 	root, err := filepath.Abs("../../..")
 	require.NoError(t, err)
 	table := mutants.Table()
@@ -125,7 +124,7 @@ func runMutant(t *testing.T, root string, m mutants.Mutant, build func() (string
 	defer func() { r.ran = time.Since(began) }()
 	switch {
 	case m.Package != "": // its tests read files of their package, and must not write there
-		r.run(t, filepath.Join(root, m.Package), binary, "-test.run=^"+m.Test+"$")
+		r.run(t, filepath.Join(root, m.Package), binary, "-test.run=^"+m.Test+"$", "-test.timeout="+runTimeout.String())
 		return r
 	case m.Test != mutants.Seeds && m.Test != mutants.OperatorFaults:
 		// A scenario. raft randomizes its timers, so a single run can miss the timing that exposes the bug.

@@ -6,11 +6,23 @@
 package polltest
 
 import (
+	"flag"
 	"testing"
 	"time"
 )
 
 const maxInterval = 20 * time.Millisecond
+
+// Limit returns how long a test on the real clock waits for something that must happen: half of -timeout, so that the
+// wait fails with its own message before the package does. A shorter limit would fail on a slow machine. Call it while
+// tests run, not before.
+func Limit() time.Duration {
+	timeout := flag.Lookup("test.timeout").Value.(flag.Getter).Get().(time.Duration)
+	if timeout <= 0 {
+		return 24 * time.Hour
+	}
+	return timeout / 2
+}
 
 // Eventually polls until holds returns true. After timeout it fails the test, naming what
 // it has waited for. Call it from the goroutine of the test.

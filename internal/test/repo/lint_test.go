@@ -9,14 +9,14 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 // .ci/lint must report each kind of mistake in a new file, and none in a correct or exempt one. The test runs it in a
 // repository of its own.
 func TestLintChecksEveryLanguage(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs five other programs")
-	}
+	testsize.Full(t, "runs five other programs")
 	cache, err := os.UserCacheDir()
 	require.NoError(t, err)
 	if _, err := os.Stat(filepath.Join(cache, "leasenode/tools-format/bin/biome")); err != nil {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/jepsen-like/internal/cluster"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
@@ -150,9 +151,7 @@ func TestDiskReadOnlyStopsNode(t *testing.T) {
 // The other follower, healed, shows that the fault can be withdrawn. Its disk is deadly only for a moment at the start,
 // so it must survive its snapshots.
 func TestNodeRecoversFromKillDuringSnapshot(t *testing.T) {
-	if testing.Short() {
-		t.Skip("writes until every node has taken several snapshots")
-	}
+	testsize.Full(t, "writes until every node has taken several snapshots")
 	t.Parallel()
 	s := start(t, useChaosnode)
 	client := s.client(s.Endpoints()...)

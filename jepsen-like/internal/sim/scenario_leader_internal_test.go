@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/chaos/faults"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -95,9 +96,7 @@ const rounds = 8
 // skipIfShort skips a slow test under -short. Other tests here or in raftnet cover similar behavior.
 func skipIfShort(t *testing.T) {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("slow")
-	}
+	testsize.Full(t, "slow")
 }
 
 // scaledRounds returns all, or a quarter of it under -short.

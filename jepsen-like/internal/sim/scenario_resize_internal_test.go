@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/leasenode/leasenode/internal/chaos/faults"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -36,9 +37,7 @@ func (s *scenario) crash(nodes ...int) {
 // A cluster grows from three nodes to five and back. A fault interrupts each step, and a retry completes it.
 // No epoch is skipped or reused.
 func TestMembershipChangesSurviveInterruption(t *testing.T) {
-	if testing.Short() {
-		t.Skip("TestSeeds also interrupts membership changes")
-	}
+	testsize.Full(t, "TestSeeds also interrupts membership changes")
 	for name, fault := range map[string]interruption{
 		"the leader crashes":  func(s *scenario, r changeRoles) { s.crash(r.leader) },
 		"the subject crashes": func(s *scenario, r changeRoles) { s.crash(r.subject) },

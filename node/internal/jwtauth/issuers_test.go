@@ -23,6 +23,7 @@ import (
 	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/internal/test/issuertest"
 	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node/internal/jwtauth"
 )
@@ -192,9 +193,7 @@ func TestKeyFileIsReloaded(t *testing.T) {
 
 // A flood of tokens with random key IDs must cause at most one fetch every 2 s.
 func TestUnknownKeysAreFetchedAtALimitedRate(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for a second fetch")
-	}
+	testsize.Full(t, "waits for a second fetch")
 	issuer := issuertest.Start(t)
 	began := time.Now()
 	p, _ := policyWithIssuers(t, issuer.Policy)

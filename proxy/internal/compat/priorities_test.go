@@ -19,6 +19,7 @@ import (
 	"github.com/leasenode/leasenode/internal/test/clustertest"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/proctest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 // failbackTimeout allows for several handovers that fail on a busy machine, each of which doubles the wait.
@@ -26,9 +27,7 @@ const failbackTimeout = 4 * time.Minute
 
 // TestPrioritiesGuide runs every command of the guide. It needs no third-party server, and so no -compat.
 func TestPrioritiesGuide(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for failbacks")
-	}
+	testsize.Full(t, "waits for failbacks")
 	var blocks []string
 	page := readFile(t, "../../../docs/guides/priorities.md")
 	for _, match := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(page, -1) {

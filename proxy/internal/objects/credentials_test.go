@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
 
@@ -83,9 +84,7 @@ func rejectAsExpired(w http.ResponseWriter, _ *http.Request) {
 }
 
 func TestCredentialsAreRefreshedAfterARequestThatHangs(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for a timeout")
-	}
+	testsize.Full(t, "waits for a timeout")
 	serveS3(t, acceptPuts)
 	hang := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		select {

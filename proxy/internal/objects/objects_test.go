@@ -22,6 +22,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/seaweed"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
 
@@ -109,9 +110,7 @@ func serveS3(t *testing.T, handler http.HandlerFunc) {
 }
 
 func TestBucketMeetsTheContract(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts SeaweedFS")
-	}
+	testsize.Full(t, "starts SeaweedFS")
 	server, err := seaweed.Start(t.Context(), t.TempDir())
 	if errors.Is(err, exec.ErrNotFound) {
 		t.Skip(err)

@@ -22,6 +22,7 @@ import (
 	"github.com/superfly/ltx"
 
 	"github.com/leasenode/leasenode/internal/base/diskspace"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
@@ -59,9 +60,7 @@ func chronicleTest(t *testing.T, test func(*chronicle)) {
 }
 
 func skipIfShort(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes hundreds of writes")
-	}
+	testsize.Full(t, "takes hundreds of writes")
 }
 
 // record adds the tenant's state to the model.
@@ -149,9 +148,7 @@ func (c *chronicle) withLogs() *replica {
 }
 
 func TestHistoryIsExactInACopyWithOtherTimes(t *testing.T) {
-	if testing.Short() {
-		t.Skip("makes hundreds of uploads")
-	}
+	testsize.Full(t, "makes hundreds of uploads")
 	chronicleTest(t, func(c *chronicle) {
 		r := c.withLogs()
 		paths, _ := c.files(pages)
@@ -637,9 +634,7 @@ func TestFormerOwnerArchivesNoStray(t *testing.T) {
 }
 
 func TestUploadsShowABadDelete(t *testing.T) {
-	if testing.Short() {
-		t.Skip("makes hundreds of uploads")
-	}
+	testsize.Full(t, "makes hundreds of uploads")
 	chronicleTest(t, func(c *chronicle) {
 		r := c.replica()
 		o := c.write(c.grown(r), 100)
