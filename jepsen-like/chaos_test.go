@@ -20,7 +20,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/polltest"
-	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/jepsen-like/internal/check"
 	"github.com/leasenode/leasenode/jepsen-like/internal/faulty"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
@@ -31,8 +30,9 @@ import (
 // table of checks.
 
 func TestLeasenodePasses(t *testing.T) {
+	usesRealCluster(t)
 	t.Parallel()
-	r := chaosWith(t, t.Context(), "--time", testsize.Pick("15s", "6s"), "--seed", "11", "--intensity", "1")
+	r := chaosWith(t, t.Context(), "--time", "15s", "--seed", "11", "--intensity", "1")
 	r.expect(
 		t, exitPass, "PASS", "  pass     watch", "omitted faults: kill-snapshot, clock-fast, ",
 		"stalled-disks (these require --node chaosnode)", "rerun:  leasenode-chaos --chaosnode",
@@ -79,7 +79,7 @@ func withFlags(t *testing.T, flags string) string {
 }
 
 func TestOldBinaryExchangesSnapshots(t *testing.T) {
-	skipIfShort(t)
+	usesRealCluster(t)
 	t.Parallel()
 	r := chaosWith(t, t.Context(), "--old-binary", binaries.Leasenode(t), "--faults", "none", "--time", "1s", "--clients", "0")
 	r.expect(t, exitPass, "  pass     snapshots")
@@ -103,30 +103,30 @@ func TestOldBinaryExchangesSnapshots(t *testing.T) {
 }
 
 func TestOldBinaryWithoutSnapshotsDoesNotPass(t *testing.T) {
-	skipIfShort(t)
+	usesRealCluster(t)
 	t.Parallel()
 	r := chaosWith(t, t.Context(), "--old-binary", withFlags(t, "--snapshot-mib 1000"), "--faults", "none", "--time", "1s",
-		"--clients", "0", "--holders", "0", "--recovery", "2s")
+		"--clients", "0", "--holders", "0")
 	require.NotEqual(t, exitPass, r.code)
 	require.Regexp(t, `unknown  snapshots .* could not transfer a snapshot from n1 to n2 \(old binary to new\): `, r.stdout)
 }
 
 func TestClockAndDiskFaultsUseChaosnode(t *testing.T) {
-	skipIfShort(t)
+	usesRealCluster(t)
 	t.Parallel()
 	chaosWith(t, t.Context(), "--time", "12s", "--seed", "4", "--faults", "clock,disk", "--intensity", "1").
 		expect(t, exitPass, "3 nodes (chaosnode)", "PASS")
 }
 
 func TestSlowClusterStaysAvailable(t *testing.T) {
-	skipIfShort(t)
+	usesRealCluster(t)
 	t.Parallel()
 	chaosWith(t, t.Context(), "--time", "15s", "--seed", "1", "--faults", "slow").
 		expect(t, exitPass, "3 nodes (chaosnode)", "  pass     slow")
 }
 
 func TestKillDuringSnapshot(t *testing.T) {
-	skipIfShort(t)
+	usesRealCluster(t)
 	t.Parallel()
 	takenAndKilled := regexp.MustCompile(`snapshots: [1-9]\d* taken, \d+ installed, [1-9]\d* interrupted by a kill`)
 	// The size of the log triggers snapshots, so a slow machine needs a longer run.
@@ -162,11 +162,9 @@ var caughtBy = map[string][]string{
 const maxSeeds = 8
 
 func TestBrokenNodesAreCaught(t *testing.T) {
+	usesRealCluster(t)
 	for _, mode := range faulty.Modes() {
 		t.Run(mode.Name, func(t *testing.T) {
-			if mode.Name != faulty.DoubleGrant {
-				skipIfShort(t)
-			}
 			t.Parallel()
 			var r commandResult
 			caught := func() bool {
@@ -189,7 +187,7 @@ func TestBrokenNodesAreCaught(t *testing.T) {
 
 // A fast clock causes a violation when a holder cannot renew.
 func TestExcessiveClockDriftIsCaught(t *testing.T) {
-	skipIfShort(t)
+	usesRealCluster(t)
 	t.Parallel()
 	chaosWith(t, t.Context(), "--faults", "clock-beyond", "--time", "9s", "--seed", "2").
 		expect(t, exitFail, "  fail     clock")
@@ -197,6 +195,7 @@ func TestExcessiveClockDriftIsCaught(t *testing.T) {
 
 // A run that is interrupted after its first fault still gets a verdict, and leaves no process behind.
 func TestInterruptedRun(t *testing.T) {
+	usesRealCluster(t)
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
 	dir := filepath.Join(clusterDir(t), "run")

@@ -90,12 +90,25 @@ func (t *chaosRun) runClusterFaults(ctx context.Context, sys system) error {
 	if t.testsSnapshots() {
 		t.transferSnapshots(ctx, sys)
 	}
-	poll(ctx, t.recovery, t.hasEvidence)
+	poll(ctx, t.evidenceTimeout(), t.hasEvidence)
 	return nil
 }
 
 func (t *chaosRun) printProgress(until time.Duration, fault string) {
 	fmt.Fprintf(t.out, "%v left · %s\n", max(0, until-t.now()).Round(time.Second), fault)
+}
+
+// maxEvidenceWait limits each wait for something that the checkers need, such as a snapshot. Unlike --recovery, it is
+// no guarantee under test, so it leaves room for a slow machine.
+const maxEvidenceWait = 2 * time.Minute
+
+// evidenceTimeout is maxEvidenceWait, unless the evidence may never come, and the run cannot pass anyway.
+func (t *chaosRun) evidenceTimeout() time.Duration {
+	_, timedOut := slowest(t.recorder.Run().Recoveries)
+	if t.broken != "" || timedOut > 0 {
+		return brokenTimeout
+	}
+	return maxEvidenceWait
 }
 
 // hasEvidence reports whether the run has a stale read, enough renewals and releases, and writes by two owners of a

@@ -16,8 +16,6 @@ import (
 //   - Digests are hashes of the nodes' states, which must be equal at the same log index. Any node can report
 //     those of all healthy nodes. They are polled during the run and at its end.
 //   - The records of all keys, and the cluster's stored history of changes, are read at the end.
-//
-// t.recovery, the value of --recovery, limits each wait at the end.
 
 const (
 	digestEvery   = 500 * time.Millisecond
@@ -50,7 +48,7 @@ func (t *chaosRun) pollDigests(ctx context.Context, endpoints []string, enough i
 // recordFinalDigests polls until it has the digests of two nodes to compare, or of the only node. A short run
 // on a busy machine may not have collected any yet.
 func (t *chaosRun) recordFinalDigests(ctx context.Context, endpoints []string) {
-	ctx, cancel := context.WithTimeout(ctx, t.recovery)
+	ctx, cancel := context.WithTimeout(ctx, t.evidenceTimeout())
 	defer cancel()
 	t.pollDigests(ctx, endpoints, min(2, len(endpoints)))
 }
@@ -83,7 +81,7 @@ func (t *chaosRun) addDigests(ctx context.Context, endpoint string, seen map[his
 // recordFinalState records the cluster's records and history. It then stops the watchers, once they have
 // received the events up to the end of that history.
 func (t *chaosRun) recordFinalState(ctx context.Context, endpoints []string) {
-	ctx, cancel := context.WithTimeout(ctx, t.recovery)
+	ctx, cancel := context.WithTimeout(ctx, t.evidenceTimeout())
 	defer cancel()
 	last, err := t.recordStored(ctx, endpoints)
 	t.watchers.Finish(ctx, last)

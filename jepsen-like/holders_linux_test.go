@@ -6,7 +6,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -27,13 +26,13 @@ func TestPauseReachesOtherProcessGroups(t *testing.T) {
 	// With -m, a background job gets its own group. The job reports its process ID as its epoch.
 	args := []string{"bash", "-mc", `sh -c 'echo wrote $$; exec sleep 120' & while :; do sleep 1; done`}
 	require.NoError(t, holders.start(holderSpec{name: "h1", args: args, log: filepath.Join(t.TempDir(), "log")}))
-	require.True(t, polltest.Until(time.Minute, ledger.HasReports))
+	require.True(t, polltest.Until(polltest.Limit(), ledger.HasReports))
 	stopped := func() bool {
 		stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", ledger.Owner("k").Epoch))
 		return strings.Contains(string(stat), ") T ")
 	}
 	assert.NoError(t, holders.StopHolder(0))
-	assert.True(t, polltest.Until(time.Minute, stopped), "the job was not paused")
+	assert.True(t, polltest.Until(polltest.Limit(), stopped), "the job was not paused")
 	_, err := holders.disable("h1", nemesis.KillOwner)
 	assert.NoError(t, err)
 }

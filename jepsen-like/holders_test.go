@@ -33,7 +33,7 @@ func TestStopKillsEveryHolderThatIgnoresSIGTERM(t *testing.T) {
 		spec := holderSpec{name: name, args: []string{"sh", "-c", script, name}, log: filepath.Join(t.TempDir(), "log")}
 		require.NoError(t, holders.start(spec))
 	}
-	if !polltest.Until(time.Minute, func() bool { return ledger.Owner("h1").Epoch > 0 && ledger.Owner("h2").Epoch > 0 }) {
+	if !polltest.Until(polltest.Limit(), func() bool { return ledger.Owner("h1").Epoch > 0 && ledger.Owner("h2").Epoch > 0 }) {
 		t.Error("the holders did not start")
 	}
 	assert.NoError(t, holders.stop())
@@ -45,6 +45,7 @@ func TestStopKillsEveryHolderThatIgnoresSIGTERM(t *testing.T) {
 }
 
 func TestWorkloadEndsWithHarness(t *testing.T) {
+	usesRealCluster(t)
 	for _, c := range []struct {
 		name     string
 		trap     string
@@ -55,7 +56,7 @@ func TestWorkloadEndsWithHarness(t *testing.T) {
 			name: "second interrupt",
 			trap: "trap '' TERM", // so that the first one does not suffice
 			end: func(harness *os.Process, _ *os.File) {
-				polltest.Until(time.Minute, func() bool { return harness.Signal(os.Interrupt) != nil })
+				polltest.Until(polltest.Limit(), func() bool { return harness.Signal(os.Interrupt) != nil })
 			},
 			wantExit: "signal: interrupt",
 		},
@@ -95,7 +96,7 @@ func TestWorkloadEndsWithHarness(t *testing.T) {
 			waiting.Go(func() { exit = harness.Wait() })
 			t.Cleanup(waiting.Wait)
 
-			require.NoError(t, alive.SetReadDeadline(time.Now().Add(time.Minute)))
+			require.NoError(t, alive.SetReadDeadline(time.Now().Add(polltest.Limit())))
 			_, err = io.ReadFull(alive, make([]byte, 2))
 			require.NoError(t, err, "the workload did not start")
 			c.end(harness.Process, output)

@@ -10,6 +10,7 @@ import (
 // A workload may use any key, even one of maximum length with spaces and non-ASCII letters. The run has no
 // faults, so it may be inconclusive, but it must not fail.
 func TestWorkloadChoosesItsKeys(t *testing.T) {
+	usesRealCluster(t)
 	t.Parallel()
 	key := " tenants/Müller & Söhne "
 	key += strings.Repeat("x", lease.MaxKeyBytes-len(key))

@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
@@ -49,10 +48,10 @@ func TestMain(m *testing.M) {
 
 var binaries proctest.Binaries
 
-// skipIfShort skips a slow test under -short.
-func skipIfShort(t *testing.T) {
+// usesRealCluster keeps a test out of the short run.
+func usesRealCluster(t *testing.T) {
 	t.Helper()
-	testsize.Full(t, "slow")
+	testsize.Full(t, "runs the harness on the real clock")
 }
 
 // clusterSlots limits the tests to two concurrent clusters.
@@ -80,11 +79,6 @@ func chaosIn(t *testing.T, ctx context.Context, dir string, args ...string) comm
 	t.Helper()
 	clusterSlots <- struct{}{}
 	defer func() { <-clusterSlots }()
-	// --recovery limits the waits for evidence and for the nodes' recovery, which take longer on a slow machine. Some
-	// tests of an application wait for all of it, so they keep the default, and check that stricter limit.
-	if !slices.Contains(args, "--workload-command") && !slices.Contains(args, "--") {
-		args = append([]string{"--recovery", "2m"}, args...)
-	}
 	args = append([]string{"--out", dir, "--leasenode", binaries.Leasenode(t), "--chaosnode", binaries.Chaosnode(t)}, args...)
 	r := command(ctx, args...)
 	r.dir = dir

@@ -44,7 +44,7 @@ func TestNextReleasePatchApplies(t *testing.T) { nextReleaseOverlay(t) }
 
 // The older binary in the first downgrade is the one that is released now, and it cannot be fixed by then.
 func TestNextReleaseRollsOutAndBack(t *testing.T) {
-	skipIfShort(t)
+	usesRealCluster(t)
 	next := filepath.Join(t.TempDir(), "leasenode")
 	out, err := exec.CommandContext(t.Context(),
 		"go", "build", "-overlay", nextReleaseOverlay(t), "-o", next, "../cmd/leasenode").CombinedOutput()

@@ -9,14 +9,15 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/jepsen-like/internal/cluster"
 )
 
 func TestPowerCutsLoseNothingAcknowledged(t *testing.T) {
+	usesRealCluster(t)
 	if err := cluster.CheckPowerCuts(); err != nil {
 		t.Skip(err)
 	}
-	skipIfShort(t)
 	t.Parallel()
 	r := chaosWith(t, t.Context(), "--faults", "power-leader,power-all", "--time", "9s", "--seed", "3", "--intensity", "0.7")
 	r.expect(t, exitPass, "power-leader n", "power-all n1,n2,n3", "PASS")
@@ -24,6 +25,7 @@ func TestPowerCutsLoseNothingAcknowledged(t *testing.T) {
 }
 
 func TestPowerCutsFailAtOnceWithoutRoot(t *testing.T) {
+	testsize.Full(t, "needs user namespaces if it runs as root")
 	out := filepath.Join(t.TempDir(), "run")
 	harness := exec.CommandContext(t.Context(), binaries.Chaosnode(t), "--faults", "power-all", "--out", out)
 	if os.Geteuid() == 0 { // in a new user namespace, it is nobody, but can still read its binary

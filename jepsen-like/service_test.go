@@ -18,7 +18,7 @@ import (
 
 // Each case runs this test binary as a service with one bug, behind the proxy, under the fault that exposes it.
 func TestServiceVerdicts(t *testing.T) {
-	skipIfShort(t)
+	usesRealCluster(t)
 	t.Parallel()
 	self, err := os.Executable()
 	require.NoError(t, err)

@@ -32,6 +32,8 @@ const (
 	transferAttempts = 3
 	// paddingReleases is the size of one batch of padding, about 190 KiB.
 	paddingReleases = 250
+	// maxPaddingBatches keeps a node that takes no snapshots from filling the disk.
+	maxPaddingBatches = 200
 )
 
 var errLeaderChanged = errors.New("the leader changed")
@@ -110,7 +112,7 @@ func (t *chaosRun) transferSnapshot(ctx context.Context, sys system, transfer sn
 	}
 
 	t.measureRecovery(ctx, fault.Until)
-	installed := poll(ctx, t.recovery, func() bool {
+	installed := poll(ctx, t.evidenceTimeout(), func() bool {
 		return t.countEvents(follower, history.SnapshotInstalled) > installedBefore
 	})
 	switch {
@@ -124,16 +126,17 @@ func (t *chaosRun) transferSnapshot(ctx context.Context, sys system, transfer sn
 
 // elect makes node the leader of a healthy cluster, and returns the event of its election.
 func (t *chaosRun) elect(ctx context.Context, sys system, node string) (elected history.NodeEvent, _ error) {
-	if !poll(ctx, t.recovery, func() bool { return hasHealthyVoters(ctx, sys) }) {
-		return elected, fmt.Errorf("not all nodes were healthy voters within %v (--recovery)", t.recovery)
+	timeout := t.evidenceTimeout()
+	if !poll(ctx, timeout, func() bool { return hasHealthyVoters(ctx, sys) }) {
+		return elected, fmt.Errorf("not all nodes were healthy voters within %v", timeout)
 	}
-	leads := poll(ctx, t.recovery, func() bool {
+	leads := poll(ctx, timeout, func() bool {
 		sys.operator.Lead(ctx, node)
 		elected = t.lastElection()
 		return elected.Node == node
 	})
 	if !leads {
-		return elected, fmt.Errorf("%s did not become the leader within %v (--recovery)", node, t.recovery)
+		return elected, fmt.Errorf("%s did not become the leader within %v", node, timeout)
 	}
 	return elected, nil
 }
@@ -150,7 +153,8 @@ func hasHealthyVoters(ctx context.Context, sys system) bool {
 // padLog writes to the log until node has taken another snapshot. It releases a key that nobody holds, which
 // takes an entry, but changes no state that the checkers see.
 func (t *chaosRun) padLog(ctx context.Context, sys system, node string) error {
-	ctx, cancel := context.WithTimeout(ctx, t.recovery)
+	timeout := t.evidenceTimeout()
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	padding := slices.Repeat([]lease.ReleaseRequest{{
 		Key:   strings.Repeat("k", lease.MaxKeyBytes),
@@ -158,12 +162,16 @@ func (t *chaosRun) padLog(ctx context.Context, sys system, node string) error {
 		Epoch: 1,
 	}}, paddingReleases)
 	before := t.countEvents(node, history.SnapshotTaken)
-	done := poll(ctx, t.recovery, func() bool {
-		_, _ = sys.client.BatchRelease(ctx, padding) // only the snapshot counts
-		return t.countEvents(node, history.SnapshotTaken) > before
+	hasSnapshot := func() bool { return t.countEvents(node, history.SnapshotTaken) > before }
+	batches := 0
+	poll(ctx, timeout, func() bool {
+		if _, err := sys.client.BatchRelease(ctx, padding); err == nil {
+			batches++
+		}
+		return hasSnapshot() || batches == maxPaddingBatches
 	})
-	if !done {
-		return fmt.Errorf("%s took no snapshot within %v (--recovery)", node, t.recovery)
+	if !hasSnapshot() {
+		return fmt.Errorf("%s took no snapshot after %d batches of padding", node, batches)
 	}
 	return nil
 }

@@ -71,7 +71,7 @@ const workloadKey = keyPrefix + "w1"
 // findWorkloadKey returns the key of a workload whose reports name none. That is workloadKey, unless the workload
 // ignores it and has acquired a key of its own. With several of those, it also returns an error.
 func (t *chaosRun) findWorkloadKey(ctx context.Context, sys system) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, t.recovery)
+	ctx, cancel := context.WithTimeout(ctx, t.evidenceTimeout())
 	defer cancel()
 	// After an error, findVictim reports that workloadKey is not held.
 	page, _ := sys.client.List(ctx, lease.ListRequest{PageSize: lease.MaxPageSize})

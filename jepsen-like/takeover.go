@@ -24,7 +24,7 @@ import (
 //   - A workload, whose instances report their leases and writes. t.ledger collects those reports, and so knows who
 //     owns a key. The owner faults of a workload are in this file.
 //
-// t.recovery is the value of --recovery, the extra time that every wait allows.
+// t.recovery is the value of --recovery, the extra time that a takeover may take.
 
 const (
 	// After a takeover, the former owner is observed for at least observeTime. A slow application needs longer,
@@ -102,6 +102,7 @@ func (t *chaosRun) testService(ctx context.Context, sys system) error {
 		OwnPrefix: keyPrefix,
 		Seed:      t.seed,
 		Recovery:  t.recovery,
+		Patience:  maxEvidenceWait,
 		Cluster:   sys.Cluster,
 		Store:     sys.client,
 		Recorder:  t.recorder,
@@ -138,7 +139,7 @@ func (t *chaosRun) forceTakeover(ctx context.Context, kind nemesis.Kind) (releas
 	owner, estimatedTTL, ok := t.findVictim(ctx)
 	if !ok {
 		return false, noTakeoverError(fmt.Sprintf(
-			"no instance reported the epoch of a valid lease on %q within %v (--recovery)", owner.Key, t.recovery))
+			"no instance reported the epoch of a valid lease on %q within %v", owner.Key, t.evidenceTimeout()))
 	}
 	fault := history.Fault{Kind: string(kind), Targets: []string{owner.Holder}, From: t.now()}
 	heal, err := t.processes.disable(owner.Holder, kind)
@@ -180,7 +181,7 @@ func (t *chaosRun) forceTakeover(ctx context.Context, kind nemesis.Kind) (releas
 func (t *chaosRun) observeAfterTakeover(ctx context.Context, key string) {
 	began := t.now()
 	roundsBefore := t.ledger.Owner(key).Rounds
-	poll(ctx, observeTime+t.recovery, func() bool {
+	poll(ctx, observeTime+t.evidenceTimeout(), func() bool {
 		rounds := t.ledger.Owner(key).Rounds
 		reportsNoWrites := rounds == 0
 		enoughRounds := reportsNoWrites || rounds >= roundsBefore+observeRounds
@@ -203,9 +204,10 @@ func (t *chaosRun) awaitSilence(ctx context.Context, key string, silence time.Du
 // findVictim waits for an instance that reports a lease which the cluster confirms. estimatedTTL is the most time
 // that it has seen left on a lease.
 func (t *chaosRun) findVictim(ctx context.Context) (owner workload.Owner, estimatedTTL time.Duration, ok bool) {
+	timeout := t.evidenceTimeout()
 	// find makes one attempt, and updates the results owner and estimatedTTL.
 	find := func() bool {
-		ctx, cancel := context.WithTimeout(ctx, t.recovery)
+		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
 		t.processes.restartExited()
 		owner = t.ledger.Victim(workloadKey)
@@ -215,10 +217,10 @@ func (t *chaosRun) findVictim(ctx context.Context) (owner workload.Owner, estima
 		return confirmed && !t.ledger.Released(owner.Grant)
 	}
 
-	ok = poll(ctx, t.recovery, find)
+	ok = poll(ctx, timeout, find)
 	if !ok && estimatedTTL > 0 {
 		// Earlier faults may have left a grant that no instance knows of, and that must expire first.
-		ok = poll(ctx, estimatedTTL+t.recovery, find)
+		ok = poll(ctx, estimatedTTL+timeout, find)
 	}
 	return owner, estimatedTTL, ok
 }

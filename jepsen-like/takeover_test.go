@@ -23,7 +23,7 @@ import (
 // it. The harness must give the right verdict. Its output names its checks: "takeover" fails if the workload keeps
 // writing after it has released or lost a lease, and "local-views" if it relies on a lease for longer than was granted.
 func TestApplicationVerdicts(t *testing.T) {
-	skipIfShort(t)
+	usesRealCluster(t)
 	t.Parallel()
 	self, err := os.Executable()
 	require.NoError(t, err)
@@ -91,7 +91,7 @@ func TestApplicationVerdicts(t *testing.T) {
 
 // Each leader is a shell command that prints only "wrote EPOCH" and output of its own, and chooses its own key.
 func TestShellLeaderVerdicts(t *testing.T) {
-	skipIfShort(t)
+	usesRealCluster(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		command, faults string

@@ -7,19 +7,19 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/proctest"
-	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 func TestCorrectWorkloadPasses(t *testing.T) {
+	usesRealCluster(t)
 	t.Parallel()
 	r := chaosWith(t, t.Context(), "--workload-command", binaries.Example(t), "--holders", "4",
-		"--clients", "1", "--time", testsize.Pick("5s", "2s"), "--seed", "6", "--faults", "pause-owner,kill-leader")
+		"--clients", "1", "--time", "5s", "--seed", "6", "--faults", "pause-owner,kill-leader")
 	r.expect(t, exitPass, "PASS", "4 holders", "--workload-command "+binaries.Example(t))
 }
 
 // The run is long, because Node.js starts slowly on a busy host.
 func TestJavaScriptHolderPasses(t *testing.T) {
-	skipIfShort(t)
+	usesRealCluster(t)
 	t.Parallel()
 	proctest.RequireTypeScript(t, "../clients/typescript")
 	script, err := filepath.Abs("../clients/typescript/test/chaos.js")
@@ -30,6 +30,7 @@ func TestJavaScriptHolderPasses(t *testing.T) {
 }
 
 func TestLeaseOverrunIsCaught(t *testing.T) {
+	usesRealCluster(t)
 	t.Parallel()
 	var r commandResult
 	for attempt := 0; attempt < maxSeeds && r.code != exitFail; attempt++ { // only a run with a handoff can detect it
@@ -40,6 +41,7 @@ func TestLeaseOverrunIsCaught(t *testing.T) {
 }
 
 func TestWorkloadWithoutReportsFailsBeforeFaults(t *testing.T) {
+	usesRealCluster(t)
 	t.Parallel()
 	for _, c := range []struct{ command, recovery, wantOutput string }{
 		{"echo hello; sleep 120", "1s", "printed no report within 1s"},

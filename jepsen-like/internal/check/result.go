@@ -72,9 +72,8 @@ func (s *subject) advice(check string) string {
 	case "fencing":
 		need = "two owners of one key must report an accepted write"
 	case "takeover":
-		need = fmt.Sprintf(
-			"a running instance must lose its key to another, which must write %d times, at least %v apart, "+
-				"within --recovery", minObservedRounds, history.RoundInterval)
+		need = fmt.Sprintf("a running instance must lose its key to another, which must write %d times, at least %v apart",
+			minObservedRounds, history.RoundInterval)
 	default:
 		return "increase --time or --clients"
 	}

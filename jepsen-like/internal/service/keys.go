@@ -63,7 +63,7 @@ func (s *Service) readNonEmpty(ctx context.Context, to *replica, k *key) history
 // It also raises s.leaseTTL, the estimate of the service's TTL, and records which replica uses each owner name,
 // for the report.
 func (s *Service) surveyLeases(ctx context.Context) map[string]*replica {
-	ctx, cancel := context.WithTimeout(ctx, s.Recovery)
+	ctx, cancel := context.WithTimeout(ctx, s.Patience)
 	defer cancel()
 	// The error is ignored: without the list, faults are only aimed less well.
 	page, _ := s.Store.List(ctx, lease.ListRequest{Selection: lease.HeldOnly, PageSize: lease.MaxPageSize})

@@ -71,7 +71,7 @@ func (s *Service) lateUploads(ctx context.Context, victim *replica, keys []*key,
 func (s *Service) holdUploads(ctx context.Context, victim *replica, keys []*key) {
 	victim.s3.Inject(faultystore.HoldWrite)
 	s.burst(ctx, victim, keys)
-	ctx, cancel := context.WithTimeout(ctx, s.Recovery)
+	ctx, cancel := context.WithTimeout(ctx, s.Patience)
 	defer cancel()
 	for victim.s3.Affected() == 0 && ctx.Err() == nil {
 		wakeup.Sleep(ctx, thinkTime)
