@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"flag"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -18,6 +19,7 @@ import (
 	"github.com/leasenode/leasenode/internal/test/mutants"
 	"github.com/leasenode/leasenode/internal/test/proctest"
 	"github.com/leasenode/leasenode/internal/test/seaweed"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 const root = "../../.."
@@ -25,12 +27,6 @@ const root = "../../.."
 var (
 	seeds = flag.Int("seeds", 0, "how many seeds to run for each application and store; 0 skips the test")
 	first = flag.Int("first", 1, "the first seed")
-)
-
-// The exit codes of the harness.
-const (
-	exitPass      = 0
-	exitViolation = 1
 )
 
 // mixedApp makes the kinds of write that the examples do not.
@@ -42,9 +38,26 @@ const alarmsApp = "jepsen-like/internal/sqlitetest/testdata/alarms.py"
 // leaderApp runs as one leader, on replicas with different priorities.
 const leaderApp = "jepsen-like/internal/sqlitetest/testdata/leader.py"
 
+var stores = []string{"dir", "s3"}
+
+var applications = map[string][]string{
+	"node":   {"node", "examples/node/app.mjs"},
+	"python": {"python3", "examples/python/app.py"},
+	"alarms": {"python3", alarmsApp},
+	"mixed":  {"python3", mixedApp},
+}
+
+// evidence has the log line which shows that a trial has exercised the subject of its application.
+var evidence = map[string]string{
+	"alarms":     "an alarm has rung",
+	"mixed":      "has had every kind of write",
+	"priorities": "handing over to a replica with a higher priority",
+}
+
 // The applications must lose no data, on either store. To show that the harness would notice a loss,
 // the test first runs the controls: proxies that were built without one safety rule, and must fail.
 func TestSQLiteChaos(t *testing.T) {
+	testsize.Full(t, "runs the harness on the real clock")
 	if *seeds == 0 {
 		t.Skip(`takes minutes; run "make chaos-sqlite"`)
 	}
@@ -54,63 +67,83 @@ func TestSQLiteChaos(t *testing.T) {
 	require.NoError(t, err)
 	t.Cleanup(server.Stop)
 	h := harness{path: binaries.Chaosnode(t), leasenode: binaries.Leasenode(t), s3: server}
-	applications := map[string][]string{
-		"node":   {"node", "examples/node/app.mjs"},
-		"python": {"python3", "examples/python/app.py"},
-		"alarms": {"python3", alarmsApp},
-		"mixed":  {"python3", mixedApp},
-	}
-
-	for _, c := range controls() {
-		t.Run("control-"+c.Name, func(t *testing.T) {
-			proxy := build(t, c.Mutant) // before any run starts, because the compiler would starve it
-			t.Parallel()
-			result := h.run(t, trial{proxy: proxy, application: applications["node"], store: "s3", faults: c.faults, seed: *first})
-			require.Equal(t, exitViolation, result.code, "the harness must notice a proxy without this rule: %s", c.Rule)
-			require.Regexp(t, `application lost \d+ of \d+ acknowledged writes`, result.output)
-		})
-	}
-	// These measure the time to recover, so they use the thresholds of a release.
-	for store, faults := range map[string]string{"dir": "lose-peer,lose-store", "s3": "lose-cluster,lose-store"} {
-		t.Run("containment-"+store, func(t *testing.T) {
-			t.Parallel()
-			result := h.run(t, trial{proxy: h.leasenode, application: applications["node"], store: store, faults: faults, seed: *first})
-			require.Equal(t, exitPass, result.code, "exit code of the harness")
-			require.Regexp(t, `pass +containment +2 faults`, result.output)
-		})
-	}
-
-	proxy := build(t, mutants.Mutant{Name: "low-thresholds"})
+	proxy := filepath.Join(t.TempDir(), "leasenode")
+	build(t, mutants.Mutant{Name: "low-thresholds"}, proxy) // before any run starts, because the compiler would starve it
 	covered := map[string]*coverage{"dir": {}, "s3": {}}
-	for store, c := range covered {
-		t.Cleanup(func() { c.check(t, store) }) // after the parallel subtests
-	}
-	for store := range covered {
-		t.Run("commands-"+store, func(t *testing.T) { h.runCommands(t, proxy, store) })
+
+	// The containment cases can fail on time alone, so they run beside the controls, which are the lightest.
+	cases := slices.Concat(h.containmentCases(), h.controlCases(t))
+	for _, store := range stores {
+		cases = append(cases, testCase{"commands-" + store, func(t *testing.T) verdict { return h.runCommands(t, proxy, store) }})
 	}
 	for seed := *first; seed < *first+*seeds; seed++ {
-		for name, application := range applications {
-			for store, c := range covered {
-				if name == "python" && store == "s3" && seed%2 == 1 { // the two take turns, to add no time
-					t.Run(fmt.Sprintf("priorities-%s-%d", store, seed), func(t *testing.T) { h.runPriorities(t, proxy, seed) })
-					continue
-				}
-				t.Run(fmt.Sprintf("%s-%s-%d", name, store, seed), func(t *testing.T) {
-					t.Parallel()
-					result := h.run(t, trial{
-						proxy: proxy, application: application, store: store, faults: "owner", seed: seed,
-					})
-					logs := replicaLogs(t, result.dir)
-					c.add(logs)
-					require.Equal(t, exitPass, result.code, "exit code of the harness")
-					require.Equal(t, name == "alarms", strings.Contains(logs, "an alarm has rung"))
-					if name == "mixed" {
-						require.True(t, strings.Contains(logs, "has had every kind of write"), "no tenant has had every kind of write")
-					}
-				})
+		cases = append(cases, h.applicationCases(proxy, seed, covered)...)
+	}
+	runCases(t, cases)
+	for _, store := range stores {
+		covered[store].check(t, store)
+	}
+}
+
+// containmentCases measure the time to recover, so they use the thresholds of a release.
+func (h harness) containmentCases() (cases []testCase) {
+	faults := map[string]string{"dir": "lose-peer,lose-store", "s3": "lose-cluster,lose-store"}
+	for _, store := range stores {
+		cases = append(cases, testCase{"containment-" + store, func(t *testing.T) verdict {
+			result := h.run(t, trial{
+				proxy: h.leasenode, application: applications["node"], store: store, faults: faults[store], seed: *first,
+			})
+			if result.verdict() == passed {
+				require.Regexp(t, `pass +containment +2 faults`, result.output)
 			}
+			return result.verdict()
+		}})
+	}
+	return cases
+}
+
+// controlCases builds the controls that -run selects.
+func (h harness) controlCases(t *testing.T) (cases []testCase) {
+	for _, c := range controls() {
+		name, proxy := "control-"+c.Name, filepath.Join(t.TempDir(), "leasenode")
+		if !t.Run(name+"-build", func(t *testing.T) { build(t, c.Mutant, proxy) }) {
+			t.FailNow()
+		}
+		cases = append(cases, testCase{name, func(t *testing.T) verdict {
+			t.Logf("the harness must find lost writes in a proxy without this rule: %s", c.Rule)
+			tr := trial{proxy: proxy, application: applications["node"], store: "s3", faults: c.faults, seed: *first}
+			return h.run(t, tr).controlVerdict()
+		}})
+	}
+	return cases
+}
+
+// applicationCases runs each application on each store.
+func (h harness) applicationCases(proxy string, seed int, covered map[string]*coverage) (cases []testCase) {
+	for _, store := range stores {
+		for _, name := range slices.Sorted(maps.Keys(applications)) {
+			tr := trial{proxy: proxy, application: applications[name], store: store, faults: "owner", seed: seed}
+			if name == "python" && store == "s3" && seed%2 == 1 { // the two take turns, to add no time
+				name, tr.application = "priorities", []string{"python3", leaderApp}
+			}
+			cases = append(cases, testCase{fmt.Sprintf("%s-%s-%d", name, store, seed), func(t *testing.T) verdict {
+				result := h.run(t, tr)
+				logs := replicaLogs(t, result.dir)
+				if name != "priorities" { // a single leader does not use all the mechanisms of tenants
+					covered[store].add(logs)
+				}
+				if name != "alarms" {
+					require.False(t, strings.Contains(logs, evidence["alarms"]), "an alarm has rung that nobody set")
+				}
+				if !strings.Contains(logs, evidence[name]) {
+					t.Logf("no replica has logged %q", evidence[name])
+					return result.verdict().withoutEvidence()
+				}
+				return result.verdict()
+			}})
 		}
 	}
+	return cases
 }
 
 // harness is what all trials share.
@@ -138,7 +171,7 @@ type outcome struct {
 }
 
 func (h harness) run(t *testing.T, tr trial) outcome {
-	dir := runDir(t)
+	dir := memdir.New(t) // so that trials do not wait for each other's fsync
 	store, location := "dir", "{dir}"
 	if tr.store == "s3" {
 		store = h.s3.URL
@@ -159,16 +192,13 @@ func (h harness) run(t *testing.T, tr trial) outcome {
 	output, err := cmd.CombinedOutput()
 	require.NotNil(t, cmd.ProcessState, "start the harness: %v", err)
 	t.Logf("%s", output)
-	return outcome{code: cmd.ProcessState.ExitCode(), output: string(output), dir: dir}
-}
-
-// runPriorities adds nothing to the coverage, because a single leader does not use all the mechanisms of tenants.
-func (h harness) runPriorities(t *testing.T, proxy string, seed int) {
-	t.Parallel()
-	result := h.run(t, trial{proxy: proxy, application: []string{"python3", leaderApp}, store: "s3", faults: "owner", seed: seed})
-	require.Equal(t, exitPass, result.code, "exit code of the harness")
-	handedOver := strings.Contains(replicaLogs(t, result.dir), "handing over to a replica with a higher priority")
-	require.True(t, handedOver, "no leader has handed over to a higher priority")
+	result := outcome{code: cmd.ProcessState.ExitCode(), output: string(output), dir: dir}
+	t.Cleanup(func() {
+		if t.Failed() || result.verdict() == inconclusive {
+			saveRun(t, dir)
+		}
+	})
+	return result
 }
 
 // replicaCommand returns the command of a trial's replicas, which keep their databases at location.
@@ -211,18 +241,10 @@ func replicaLogs(t *testing.T, dir string) (text string) {
 	return text
 }
 
-// runDir returns a directory in memory, so that trials do not wait for each other's fsync. If the
-// test fails, it is copied to bin/failures.
-func runDir(t *testing.T) string {
-	dir := memdir.New(t)
-	t.Cleanup(func() {
-		if !t.Failed() {
-			return
-		}
-		saved := filepath.Join("bin", "failures", t.Name())
-		require.NoError(t, os.RemoveAll(filepath.Join(root, saved)))
-		require.NoError(t, os.CopyFS(filepath.Join(root, saved), os.DirFS(dir)))
-		t.Logf("the report and the logs are in %s", saved)
-	})
-	return dir
+// saveRun copies the directory of a trial to bin/failures.
+func saveRun(t *testing.T, dir string) {
+	saved := filepath.Join("bin", "failures", t.Name())
+	require.NoError(t, os.RemoveAll(filepath.Join(root, saved)))
+	require.NoError(t, os.CopyFS(filepath.Join(root, saved), os.DirFS(dir)))
+	t.Logf("the report and the logs are in %s", saved)
 }

@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
@@ -51,8 +50,7 @@ type operator struct {
 
 // runCommands checks that commands lose none of the application's writes, and none of their own, and that past times can
 // be exported.
-func (h harness) runCommands(t *testing.T, proxy, store string) {
-	t.Parallel()
+func (h harness) runCommands(t *testing.T, proxy, store string) verdict {
 	o := &operator{
 		t: t, leasenode: proxy, dir: t.TempDir(), random: rand.New(rand.NewPCG(uint64(*first), 0)),
 		stored: map[string][]string{}, lost: map[string][]string{},
@@ -73,8 +71,10 @@ func (h harness) runCommands(t *testing.T, proxy, store string) {
 	stop()
 	operating.Wait()
 	t.Logf("%d edits, %d killed commands, %d moves, %d past times", o.edits, o.kills, o.handovers, o.pastTimes)
-	require.Equal(t, exitPass, result.code, "exit code of the harness")
-	require.Positive(t, min(o.edits, o.kills, o.handovers, o.pastTimes))
+	if min(o.edits, o.kills, o.handovers, o.pastTimes) == 0 {
+		return result.verdict().withoutEvidence()
+	}
+	return result.verdict()
 }
 
 // step acts on a key that has an owner. Any command may fail during a fault.

@@ -73,13 +73,6 @@ func controls() []control {
 	}
 }
 
-// Every control, with the low thresholds, must still match the source.
-func TestControlsAreUpToDate(t *testing.T) {
-	for _, c := range controls() {
-		overlay(t, c.Mutant)
-	}
-}
-
 // overlay applies the low thresholds and the edits of m to copies of the source files, and returns the file for
 // "go build -overlay".
 func overlay(t *testing.T, m mutants.Mutant) string {
@@ -91,13 +84,11 @@ func overlay(t *testing.T, m mutants.Mutant) string {
 	return path
 }
 
-// build returns the path of a leasenode binary with that overlay.
-func build(t *testing.T, m mutants.Mutant) string {
-	binary := filepath.Join(t.TempDir(), "leasenode")
+// build writes a leasenode binary with that overlay.
+func build(t *testing.T, m mutants.Mutant, binary string) {
 	cmd := exec.CommandContext(t.Context(), "go", "build", "-ldflags=-w", "-overlay", overlay(t, m), "-o", binary,
 		"./cmd/leasenode")
 	cmd.Dir = root
 	output, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s", output)
-	return binary
 }

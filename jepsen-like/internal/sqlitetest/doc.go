@@ -7,4 +7,6 @@
 //
 // testdata/leader.py runs with --key main and priorities, so that failbacks coincide with the faults.
 // Two further trials run "database exec" and "service move" during the faults, and kill some of those commands.
+//
+// A case that is inconclusive runs once more, alone, after all others. A violation is never repeated.
 package sqlitetest
