@@ -120,8 +120,9 @@ func (h harness) controlCases(t *testing.T) (cases []testCase) {
 
 // applicationCases runs each application on each store.
 func (h harness) applicationCases(proxy string, seed int, covered map[string]*coverage) (cases []testCase) {
-	for _, store := range stores {
-		for _, name := range slices.Sorted(maps.Keys(applications)) {
+	for round := range stores {
+		for i, name := range slices.Sorted(maps.Keys(applications)) {
+			store := stores[(round+i)%len(stores)] // the stores alternate, so that SeaweedFS rarely has three cases at once
 			tr := trial{proxy: proxy, application: applications[name], store: store, faults: "owner", seed: seed}
 			if name == "python" && store == "s3" && seed%2 == 1 { // the two take turns, to add no time
 				name, tr.application = "priorities", []string{"python3", leaderApp}
