@@ -92,7 +92,7 @@ func (a *app) serveAction(
 ) func(*cobra.Command, []string) error {
 	return a.action(func(ctx context.Context, _ []string) error {
 		options.config.TLS = a.tls
-		options.config.Version = release // of this binary
+		options.config.Version = buildVersion().forStatus()
 		config, err := options.parse()
 		if err != nil {
 			return err

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -53,6 +54,23 @@ from a modified working tree.`,
 
 func (v versionJSON) text() string {
 	return fmt.Sprintf("leasenode %s (%s, %s)", v.Version, v.source(), v.Go)
+}
+
+// forStatus returns the version that a node reports. All builds between two releases have the same number, so theirs
+// also names the commit, as in 0.2.0-dev+1a2b3c4d.
+func (v versionJSON) forStatus() string {
+	if !strings.HasSuffix(v.Version, "-dev") {
+		return v.Version
+	}
+	revision := v.Commit
+	if i := strings.LastIndex(v.Module, "-"); i >= 0 { // a pseudo-version ends with the commit
+		revision = v.Module[i+1:]
+	}
+	text := fmt.Sprintf("%s+%.8s", v.Version, cmp.Or(revision, "unknown"))
+	if v.Modified {
+		text += "." + modified
+	}
+	return text
 }
 
 // source describes what the binary was built from.

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
@@ -50,6 +51,22 @@ func TestVersionOf(t *testing.T) {
 			info.Settings = append(info.Settings, debug.BuildSetting{Key: key, Value: value})
 		}
 		assert.Equal(t, "leasenode "+release+" "+c.want, versionOf(info).text(), c.module+" "+c.vcs)
+	}
+}
+
+func TestStatusTellsBuildsApart(t *testing.T) {
+	const dev, first, second = "0.2.0-dev", "1a2b3c4d5e6f7a8b9c0d", "ffeeddccbbaa99887766"
+	built := versionJSON{Version: dev, Commit: first}.forStatus()
+	for want, other := range map[string]string{
+		"0.2.0-dev+1a2b3c4d":                                    versionJSON{Version: dev, Module: "v0.1.1-0.20270109073307-" + first[:12]}.forStatus(),
+		"n1 0.2.0-dev+1a2b3c4d, n2 0.2.0-dev+ffeeddcc":          versionJSON{Version: dev, Commit: second}.forStatus(),
+		"n1 0.2.0-dev+1a2b3c4d, n2 0.2.0-dev+1a2b3c4d.modified": versionJSON{Version: dev, Commit: first, Modified: true}.forStatus(),
+		"n1 0.2.0-dev+1a2b3c4d, n2 0.2.0-dev+unknown":           versionJSON{Version: dev}.forStatus(),
+		"n1 0.2.0-dev+1a2b3c4d, n2 0.2.0":                       versionJSON{Version: "0.2.0", Commit: second}.forStatus(),
+		"n1 0.2.0-dev+1a2b3c4d, n2 0.2.0-dev":                   dev, // as a node of 6e94b7f6 reports it
+	} {
+		s := client.Status{EntryVersion: 3, Members: []client.Member{{ID: "n1", Version: built}, {ID: "n2", Version: other}}}
+		assert.Equal(t, want+"; log entry version 3", versionsText(s))
 	}
 }
 

@@ -123,6 +123,7 @@ func readmeBlocks(t *testing.T) []block {
 func normalize(text string) string {
 	for _, r := range []struct{ pattern, by string }{
 		{`(?m)^(latency|slow|problem) .*\n`, ""}, // they depend on timing
+		{`-dev\+\S+`, "-dev"},                    // the commit
 		{`\b[0-9a-f]{12,32}\b`, "ID"}, {`\bn[1-3]\b`, "NODE"}, {`[0-9]+`, "0"}, {`[ \t\r]+`, " "}, {`(?m) $`, ""},
 	} {
 		text = regexp.MustCompile(r.pattern).ReplaceAllString(text, r.by)
