@@ -198,7 +198,7 @@ func fill(t *testing.T, path string, left uint64) {
 
 // While all disks are full, nothing is granted and no node exits. The cluster resumes once space is freed.
 func TestDiskFullOnAllNodes(t *testing.T) {
-	testsize.Full(t, "TestBackupsOnFullDisks fills all disks too")
+	testsize.Full(t, "fills 400 MB")
 	t.Parallel()
 	small := smallDisk(t, "400m")
 	c := newCluster(t, 3)

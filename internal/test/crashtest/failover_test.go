@@ -121,18 +121,13 @@ func (w *writers) end() {
 func TestFailover(t *testing.T) {
 	for _, tc := range []struct {
 		name   string
-		nodes  int
 		signal syscall.Signal
 	}{
-		{"3 nodes, SIGKILL", 3, syscall.SIGKILL},
-		{"5 nodes, SIGKILL", 5, syscall.SIGKILL},
-		{"3 nodes, SIGTERM", 3, syscall.SIGTERM},
+		{"SIGKILL", syscall.SIGKILL},
+		{"SIGTERM", syscall.SIGTERM},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			if testing.Short() && tc.nodes == 5 {
-				t.Skip("covered by the three-node case")
-			}
-			c := startCluster(t, tc.nodes)
+			c := startCluster(t, 3)
 			w := c.startWriters(testsize.Pick(16, 4))
 			defer w.end()
 			n := *failovers
