@@ -19,12 +19,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-const (
-	// waitTimeout allows for a busy machine. A connection counts as blocked after quietPeriod
-	// without data.
-	waitTimeout = 20 * time.Second
-	quietPeriod = 100 * time.Millisecond
-)
+// A connection counts as blocked after quietPeriod without data.
+const quietPeriod = 100 * time.Millisecond
 
 // greeting is the first byte of a test's connection. The target consumes it, to tell the connection from the
 // proxy's probes, which send nothing.
@@ -89,14 +85,14 @@ func (s *fixture) startTarget() {
 func (s *fixture) stopTarget() {
 	_ = s.listener.Close()
 	s.wg.Wait()
-	polltest.Eventually(s.t, waitTimeout, "no forked child holds the listener", func() bool { return refuses(s.target) })
+	polltest.Eventually(s.t, polltest.Limit(), "no forked child holds the listener", func() bool { return refuses(s.target) })
 }
 
 // dial connects to the proxy, once it is listening.
 func (s *fixture) dial() *net.TCPConn {
 	s.t.Helper()
 	var conn net.Conn
-	polltest.Eventually(s.t, waitTimeout, "the proxy accepts", func() (ok bool) {
+	polltest.Eventually(s.t, polltest.Limit(), "the proxy accepts", func() (ok bool) {
 		var err error
 		conn, err = net.Dial("tcp", s.proxy.Addr())
 		return err == nil
@@ -119,7 +115,7 @@ func (s *fixture) accept() *net.TCPConn {
 	case conn := <-s.accepted:
 		s.t.Cleanup(func() { _ = conn.Close() })
 		return conn.(*net.TCPConn)
-	case <-time.After(waitTimeout):
+	case <-time.After(polltest.Limit()):
 		s.t.Fatal("no connection reached the target")
 		return nil
 	}
@@ -135,7 +131,7 @@ func (s *fixture) send(conn net.Conn, text string) {
 func (s *fixture) expectData(conn net.Conn, text string) {
 	s.t.Helper()
 	got := make([]byte, len(text))
-	_ = conn.SetReadDeadline(time.Now().Add(waitTimeout))
+	_ = conn.SetReadDeadline(time.Now().Add(polltest.Limit()))
 	if _, err := io.ReadFull(conn, got); err != nil || string(got) != text {
 		s.t.Fatalf("got %q, %v; want %q", got, err, text)
 	}
@@ -153,7 +149,7 @@ func (s *fixture) expectNoData(conn net.Conn) {
 
 func (s *fixture) expectReset(conn net.Conn) {
 	s.t.Helper()
-	_ = conn.SetReadDeadline(time.Now().Add(waitTimeout))
+	_ = conn.SetReadDeadline(time.Now().Add(polltest.Limit()))
 	if _, err := io.Copy(io.Discard, conn); !errors.Is(err, syscall.ECONNRESET) {
 		s.t.Fatalf("Read() = %v, want ECONNRESET", err)
 	}

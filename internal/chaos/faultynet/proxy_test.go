@@ -39,7 +39,7 @@ func TestHealthyLinkDeliversDataAndEOF(t *testing.T) {
 		})
 	}
 	for _, conn := range []*net.TCPConn{client, server} {
-		_ = conn.SetReadDeadline(time.Now().Add(waitTimeout))
+		_ = conn.SetReadDeadline(time.Now().Add(polltest.Limit()))
 		got, err := io.ReadAll(conn)
 		if err != nil || !bytes.Equal(got, payload) {
 			t.Errorf("%d bytes of %d arrived, %v", len(got), len(payload), err)
@@ -61,7 +61,7 @@ func TestCut(t *testing.T) {
 	s.expectNoData(server)
 	s.upstream.Set(faults.LinkState{})
 	s.expectData(server, "held")
-	_ = server.SetReadDeadline(time.Now().Add(waitTimeout))
+	_ = server.SetReadDeadline(time.Now().Add(polltest.Limit()))
 	if _, err := server.Read(make([]byte, 1)); err != io.EOF {
 		t.Errorf("Read() = %v, want EOF", err)
 	}
@@ -202,7 +202,7 @@ func TestHalfOpen(t *testing.T) {
 	s.expectNoData(server)
 	s.expectNoData(client)
 	late := s.dial()
-	polltest.Eventually(t, waitTimeout, "the proxy accepts the connection", func() bool {
+	polltest.Eventually(t, polltest.Limit(), "the proxy accepts the connection", func() bool {
 		return s.proxy.Connections() == 2
 	})
 	s.send(late, greeting)
@@ -256,7 +256,7 @@ func TestProxyRefusesConnectionsWhileTargetIsDown(t *testing.T) {
 	s.startTarget()
 	client, _ := s.pair()
 	s.stopTarget()
-	polltest.Eventually(s.t, waitTimeout, "the proxy detects that the target is down", rejected)
+	polltest.Eventually(s.t, polltest.Limit(), "the proxy detects that the target is down", rejected)
 	s.send(client, "on") // established connections outlive the listener
 	s.startTarget()
 	s.pair()

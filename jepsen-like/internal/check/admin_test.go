@@ -325,7 +325,7 @@ func TestAdminRunPasses(t *testing.T) {
 	} {
 		run := adminRun()
 		edit(&run)
-		if v := check.Run(run, check.Options{}); v.Status() != check.Pass {
+		if v := runChecks(run, check.Options{}); v.Status() != check.Pass {
 			t.Errorf("%s: want PASS, got %s", name, v.Summary())
 		}
 	}
@@ -345,7 +345,7 @@ func TestAdminViolations(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			run := adminRun()
 			c.edit(&run)
-			found := check.Run(run, check.Options{}).Check(c.check)
+			found := runChecks(run, check.Options{}).Check(c.check)
 			if found.Status != check.Fail || !hasViolation(found, c.text) {
 				t.Errorf("%s has no violation containing %q: %+v", c.check, c.text, found)
 			}
@@ -647,7 +647,7 @@ func TestAdminRuleViolationsAreCaught(t *testing.T) {
 					Without:   rule,
 				})
 				var by []string
-				for _, c := range check.Run(run, check.Options{PerKey: 5 * time.Second}).Checks {
+				for _, c := range runChecks(run, check.Options{}).Checks {
 					if c.Status == check.Fail {
 						by = append(by, c.Name)
 					}

@@ -67,7 +67,7 @@ func TestBackups(t *testing.T) {
 	} {
 		run := adminRun()
 		c.edit(&run)
-		found := check.Run(run, check.Options{}).Check("watch")
+		found := runChecks(run, check.Options{}).Check("watch")
 		asExpected := found.Status == check.Pass
 		if c.want != "" {
 			asExpected = slices.ContainsFunc(found.Violations, func(v check.Violation) bool {

@@ -12,6 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/leasenode/leasenode/internal/test/conformance"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/jepsen-like/internal/check"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/historytest"
@@ -34,12 +35,12 @@ func TestCorrectStorePasses(t *testing.T) {
 			Attempts:  rapid.IntRange(0, 1).Draw(t, "attempts"),
 			Operators: rapid.Bool().Draw(t, "operators"),
 		})
-		verdict := check.Run(run, check.Options{
-			PerKey: 10 * time.Second,
+		verdict := runChecks(run, check.Options{
+			PerKey: testsize.Pick(10*time.Second, time.Second),
 			Skip:   map[string]string{"watch": "no watchers"},
 		})
 		if verdict.Status() == check.Unknown && onlyLinearizabilityOpen(verdict) {
-			t.Skip("the linearizability search timed out, which some histories always do")
+			return // the search has timed out, as it always does for some histories
 		}
 		if verdict.Status() != check.Pass {
 			t.Fatalf("want PASS, got %s", verdict.Summary())
@@ -94,7 +95,7 @@ func TestBrokenStoresAreCaught(t *testing.T) {
 					Attempts: 1,
 					Wrap:     wrap,
 				})
-				verdict := check.Run(run, check.Options{PerKey: 5 * time.Second})
+				verdict := runChecks(run, check.Options{})
 				if verdict.Status() != check.Fail {
 					continue
 				}
@@ -508,13 +509,13 @@ func readAndRelease(r read, again release) historyEdit {
 func TestWorkloadWithoutOperations(t *testing.T) {
 	run := goodRun()
 	run.Ops = nil
-	verdict := check.Run(run, check.Options{})
+	verdict := runChecks(run, check.Options{})
 	if verdict.Status() != check.Pass {
 		t.Errorf("want PASS, got %s", verdict.Summary())
 	}
 	// The local view of "c" begins at 3010 ms.
 	run.LocalViews[viewOfB].Until = 3020 * ms
-	if got := check.Run(run, check.Options{}).Check("exclusion").Status; got != check.Fail {
+	if got := runChecks(run, check.Options{}).Check("exclusion").Status; got != check.Fail {
 		t.Errorf("local views that overlap: exclusion is %s, want fail", got)
 	}
 }
@@ -548,7 +549,7 @@ func TestNearMissesPass(t *testing.T) {
 				o.RetainedGrants = 2
 				o.RetainedRenewals = 8
 			}
-			if verdict := check.Run(run, o); verdict.Status() != check.Pass {
+			if verdict := runChecks(run, o); verdict.Status() != check.Pass {
 				t.Errorf("want PASS, got %s", verdict.Summary())
 			}
 		})
@@ -569,14 +570,14 @@ func TestMissingDataIsInconclusive(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			run := goodRun()
 			strip(&run)
-			verdict := check.Run(run, check.Options{})
+			verdict := runChecks(run, check.Options{})
 			if got := verdict.Check(name).Status; got != check.Unknown || verdict.Status() != check.Unknown {
 				t.Errorf("%s is %s and the run %s, want unknown", name, got, verdict.Status())
 			}
 			if !strings.HasPrefix(verdict.Conclusion(), "INCONCLUSIVE: the cluster ") {
 				t.Errorf("Conclusion() does not start with INCONCLUSIVE:\n%s", verdict.Summary())
 			}
-			verdict = check.Run(run, check.Options{Skip: map[string]string{name: "not recorded"}})
+			verdict = runChecks(run, check.Options{Skip: map[string]string{name: "not recorded"}})
 			if got := verdict.Check(name).Status; got != check.Skipped || verdict.Status() != check.Pass {
 				t.Errorf("skipped, %s is %s and the run %s, want skipped and pass", name, got, verdict.Status())
 			}
@@ -593,7 +594,7 @@ func TestLinearizabilityTimeoutIsUnknown(t *testing.T) {
 		Loss:     15,
 		Attempts: 1,
 	})
-	verdict := check.Run(run, check.Options{PerKey: time.Nanosecond})
+	verdict := runChecks(run, check.Options{PerKey: time.Nanosecond})
 	c := verdict.Check("linearizable")
 	if c.Status != check.Unknown || len(c.Notes) != 1 || !strings.Contains(c.Notes[0], `"k"`) {
 		t.Errorf("linearizability check = %+v, want unknown and a note about the key", c)
@@ -613,12 +614,12 @@ func TestViolationsAreDeterministic(t *testing.T) {
 		})
 	}
 
-	first := check.Run(run, check.Options{}).Check("exclusion").Violations
+	first := runChecks(run, check.Options{}).Check("exclusion").Violations
 	if len(first) < 2 {
 		t.Fatalf("got %d violations, want at least 2", len(first))
 	}
 	for range 50 {
-		if again := check.Run(run, check.Options{}).Check("exclusion").Violations; !reflect.DeepEqual(first, again) {
+		if again := runChecks(run, check.Options{}).Check("exclusion").Violations; !reflect.DeepEqual(first, again) {
 			t.Fatalf("violations differ between runs:\n%v\n%v", first, again)
 		}
 	}

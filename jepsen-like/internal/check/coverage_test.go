@@ -24,13 +24,13 @@ func TestLoadNeedsSuccessfulRenewalsAndReleases(t *testing.T) {
 		)}
 		// The operations are not a possible history, so the search for one is of no use.
 		o := check.Options{Load: true, Skip: map[string]string{"linearizable": "not needed"}}
-		assert.Equal(t, c.want, check.Run(run, o).Check("load").Status, "%+v", c)
+		assert.Equal(t, c.want, runChecks(run, o).Check("load").Status, "%+v", c)
 	}
 }
 
 func TestSnapshotsNeedEveryTransfer(t *testing.T) {
 	result := func(events ...history.NodeEvent) check.Check {
-		return check.Run(history.Run{Events: events}, check.Options{Snapshots: true, RequireEvidence: true}).Check("snapshots")
+		return runChecks(history.Run{Events: events}, check.Options{Snapshots: true, RequireEvidence: true}).Check("snapshots")
 	}
 	installed := history.NodeEvent{Node: "n2", What: history.SnapshotInstalled}
 	assert.Equal(t, check.Pass, result(installed).Status)

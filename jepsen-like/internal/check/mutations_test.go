@@ -183,7 +183,7 @@ func (h *historyFile) verdict(t *testing.T, m *historyMutation) check.Verdict {
 			mergeInto(&run, parsed)
 		}
 	}
-	v := check.Run(run, h.options)
+	v := runChecks(run, h.options)
 	if m != nil && *mutationFilter != "" {
 		t.Logf("line %d, %s:\n%s", m.line+1, m.what, v.Summary())
 	}

@@ -30,7 +30,7 @@ func TestLostResponsesPass(t *testing.T) {
 			Operators: random.IntN(4) > 0,
 			Guessing:  true, // clients guess epochs, and reuse old request IDs
 		})
-		if v := check.Run(run, o); v.Status() == check.Fail {
+		if v := runChecks(run, o); v.Status() == check.Fail {
 			t.Errorf("seed %d: want no violation, got %s", seed, v.Summary())
 		}
 	}
@@ -56,7 +56,7 @@ func TestLateResponsesPass(t *testing.T) {
 				run.Ops[i].Return += time.Duration(random.Int64N(int64(4 * time.Second)))
 			}
 		}
-		if v := check.Run(run, check.Options{Skip: skip}); v.Status() != check.Pass {
+		if v := runChecks(run, check.Options{Skip: skip}); v.Status() != check.Pass {
 			t.Errorf("seed %d: want PASS, got %s", seed, v.Summary())
 		}
 	}

@@ -136,7 +136,7 @@ func TestServiceData(t *testing.T) {
 			want:     `over 11.00 s: "k" was never served again`,
 		},
 	} {
-		v := check.Run(history.Run{
+		v := runChecks(history.Run{
 			Requests: append(tc.requests, add(1*second, 1, ok)),
 			Faults: []history.Fault{
 				{Kind: "kill-owner", Targets: []string{"h1"}, From: 10 * second, Until: 15 * second},
@@ -153,7 +153,7 @@ func TestServiceData(t *testing.T) {
 
 	// A run without a fault proves nothing.
 	writeAndRead := requests{add(1*second, 1, ok), read(3*second, 1)}
-	faultless := check.Run(history.Run{Requests: writeAndRead}, check.Options{Service: true})
+	faultless := runChecks(history.Run{Requests: writeAndRead}, check.Options{Service: true})
 	assert.Equal(t, check.Unknown, faultless.Check("data").Status)
 }
 
@@ -202,7 +202,7 @@ func TestContainmentDecidesTheVerdict(t *testing.T) {
 	for what, want := range map[string]check.Status{
 		history.Contained: check.Pass, history.NotContained: check.Fail, history.OwnsAs: check.Skipped,
 	} {
-		v := check.Run(history.Run{Events: []history.NodeEvent{{Node: "h1", What: what}}}, check.Options{Service: true})
+		v := runChecks(history.Run{Events: []history.NodeEvent{{Node: "h1", What: what}}}, check.Options{Service: true})
 		assert.Equal(t, want, v.Check("containment").Status, what)
 		if want == check.Fail {
 			assert.Regexp(t, "^FAIL: .*did not recover", v.Conclusion())

@@ -82,7 +82,7 @@ func checkSessionRun(edit historyEdit) check.Verdict {
 	run := sessionRun()
 	edit(&run)
 	run.Watched = receivedBy("w1", run.Watched)
-	return check.Run(run, check.Options{})
+	return runChecks(run, check.Options{})
 }
 
 // The session of "m" has not been seen to expire, so its holder may count on the lease long after its last event.

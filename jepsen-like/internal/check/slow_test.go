@@ -33,7 +33,7 @@ func TestSlow(t *testing.T) {
 			Faults: []history.Fault{{Kind: "slow-disks", From: 1, Until: 8}, {Kind: "disk-failing", From: 11, Until: 13}},
 			Events: append(c.events, history.NodeEvent{Node: history.Canary, What: history.CanaryFinished, At: 10}),
 		}
-		if got := check.Run(run, check.Options{}).Check("slow"); got.Status != c.want {
+		if got := runChecks(run, check.Options{}).Check("slow"); got.Status != c.want {
 			t.Errorf("%s: slow check = %+v, want %v", name, got, c.want)
 		}
 	}

@@ -17,7 +17,7 @@ import (
 
 func TestEmptyRunPassesNoCheck(t *testing.T) {
 	for _, required := range []bool{false, true} {
-		for _, c := range check.Run(history.Run{}, check.Options{Application: true, RequireEvidence: required}).Checks {
+		for _, c := range runChecks(history.Run{}, check.Options{Application: true, RequireEvidence: required}).Checks {
 			mustBeUnknown := required && c.Name != "slow" && c.Name != "sessions" // these two are skipped
 			if c.Status == check.Pass || (mustBeUnknown && c.Status != check.Unknown) || len(c.Notes) == 0 {
 				t.Errorf("RequireEvidence = %v: check = %+v, want a note and no pass (unknown if evidence is required)",
@@ -32,7 +32,7 @@ func TestSingleOwnerIsNoEvidence(t *testing.T) {
 	run := goodRun()
 	run.LocalViews = run.LocalViews[:2]
 	run.Writes = run.Writes[:1]
-	v := check.Run(run, check.Options{Application: true, RequireEvidence: true})
+	v := runChecks(run, check.Options{Application: true, RequireEvidence: true})
 	for _, name := range []string{"exclusion", "fencing", "takeover"} {
 		if c := v.Check(name); c.Status != check.Unknown {
 			t.Errorf("check = %+v, want unknown", c)
@@ -106,7 +106,7 @@ func TestTakeover(t *testing.T) {
 			{Holder: "b", Key: "k", Epoch: 2, From: 2 * time.Second, Until: time.Minute},
 		}}
 		c.edit(&run)
-		if got := check.Run(run, check.Options{Application: true, RequireEvidence: true}).Check("takeover"); got.Status != c.want {
+		if got := runChecks(run, check.Options{Application: true, RequireEvidence: true}).Check("takeover"); got.Status != c.want {
 			t.Errorf("%s: takeover check = %+v, want %s", name, got, c.want)
 		}
 	}
@@ -120,7 +120,7 @@ func TestEpochsAloneGiveVerdict(t *testing.T) {
 			history.Write{Holder: "b", Key: "k", Token: 2, At: time.Second + i*100*ms, EpochOnly: true},
 			history.Write{Holder: "a", Key: "k", Token: 1, At: 2*time.Second + i*ms, EpochOnly: true})
 	}
-	application, cluster := check.Run(run, check.Options{Application: true, RequireEvidence: true}).Split()
+	application, cluster := runChecks(run, check.Options{Application: true, RequireEvidence: true}).Split()
 	assert.Equal(t, check.Pass, application.Check("takeover").Status)
 	assert.Equal(t, check.Pass, application.Status(), application.Summary())
 	assert.Empty(t, cluster.Violations())
@@ -137,7 +137,7 @@ func TestAdviceNamesOnlyMissingFaults(t *testing.T) {
 		"no takeover":    {run: history.Run{Events: []history.NodeEvent{{What: history.NoTakeover}}}, application: true},
 		"no application": {},
 	} {
-		summary := check.Run(c.run, check.Options{Application: c.application, RequireEvidence: true}).Summary()
+		summary := runChecks(c.run, check.Options{Application: c.application, RequireEvidence: true}).Summary()
 		assert.Equal(t, c.want, strings.Contains(summary, "in --faults"), "%s: %s", name, summary)
 		assert.Equal(t, c.application, strings.Contains(summary, "application"), "%s: %s", name, summary)
 	}
@@ -149,7 +149,7 @@ func TestFencingAllowsUnreportedWriteOfApplication(t *testing.T) {
 	run := goodRun()
 	run.Writes[3].Seq++
 	for application, want := range map[bool]check.Status{false: check.Unknown, true: check.Pass} {
-		if got := check.Run(run, check.Options{Application: application}).Check("fencing"); got.Status != want {
+		if got := runChecks(run, check.Options{Application: application}).Check("fencing"); got.Status != want {
 			t.Errorf("fencing check = %+v, want %s", got, want)
 		}
 	}
@@ -158,7 +158,7 @@ func TestFencingAllowsUnreportedWriteOfApplication(t *testing.T) {
 // The cluster misses a recovery limit of 1 ms. If the run tests a user's program, that only makes it inconclusive.
 func TestSlowClusterDoesNotFailApplication(t *testing.T) {
 	for application, want := range map[bool]check.Status{false: check.Fail, true: check.Unknown} {
-		if got := check.Run(goodRun(), check.Options{Application: application, Recovery: ms}).Check("liveness"); got.Status != want {
+		if got := runChecks(goodRun(), check.Options{Application: application, Recovery: ms}).Check("liveness"); got.Status != want {
 			t.Errorf("liveness check = %+v, want %s", got, want)
 		}
 	}

@@ -33,7 +33,7 @@ import (
 //	rec(owner, epoch, expiry, floor)  is a record of "k"
 
 func TestValidRunPasses(t *testing.T) {
-	if v := check.Run(goodRun(), check.Options{}); v.Status() != check.Pass {
+	if v := runChecks(goodRun(), check.Options{}); v.Status() != check.Pass {
 		t.Errorf("want PASS, got %s", v.Summary())
 	}
 }
@@ -532,7 +532,7 @@ func TestEditedHistoriesAreCaught(t *testing.T) {
 				t.Parallel()
 				run := goodRun()
 				edit(&run)
-				verdict := check.Run(run, check.Options{Recovery: 20 * time.Second})
+				verdict := runChecks(run, check.Options{Recovery: 20 * time.Second})
 				c := verdict.Check(name)
 				if c.Status != check.Fail || verdict.Status() != check.Fail {
 					t.Fatalf("not caught:\n%s", verdict.Summary())
@@ -611,7 +611,7 @@ func TestEachRuleReportsViolations(t *testing.T) {
 		for what, text := range texts {
 			run := goodRun()
 			cases[name][what](&run)
-			found := check.Run(run, check.Options{}).Check(name)
+			found := runChecks(run, check.Options{}).Check(name)
 			if !hasViolation(found, text) {
 				t.Errorf("%s, %s: no violation contains %q: %+v", name, what, text, found.Violations)
 			}
@@ -670,7 +670,7 @@ func TestHolderGrantMayBeTrimmed(t *testing.T) {
 	} {
 		run := goodRun()
 		edit(&run)
-		v := check.Run(run, check.Options{Skip: map[string]string{"watch": "no watchers"}})
+		v := runChecks(run, check.Options{Skip: map[string]string{"watch": "no watchers"}})
 		if v.Status() != check.Pass {
 			t.Errorf("%s: want PASS, got %s", name, v.Summary())
 		}

@@ -435,7 +435,7 @@ func TestWatchViolations(t *testing.T) {
 		run.LocalViews = nil
 		run.Writes = nil
 		c.edit(&run)
-		found := check.Run(run, check.Options{PerKey: time.Second}).Check("watch")
+		found := runChecks(run, check.Options{PerKey: time.Second}).Check("watch")
 		if !hasViolation(found, c.text) {
 			t.Errorf("%s: no violation contains %q: %+v", name, c.text, found)
 		}
@@ -453,7 +453,7 @@ func TestListingMatchesEvents(t *testing.T) {
 		LeaseUntil: at(1305 * ms),
 	})(&run)
 	addFullWatcher(&run)
-	if v := check.Run(run, check.Options{}); v.Status() != check.Pass {
+	if v := runChecks(run, check.Options{}); v.Status() != check.Pass {
 		t.Error(v.Summary())
 	}
 }

@@ -337,7 +337,7 @@ func TestLocalViewMayLastUntilExpiry(t *testing.T) {
 	} {
 		run := goodRun()
 		edit(&run)
-		if v := check.Run(run, check.Options{}); v.Check("local-views").Status == check.Fail {
+		if v := runChecks(run, check.Options{}); v.Check("local-views").Status == check.Fail {
 			t.Errorf("%s: want no local-views violation, got %s", name, v.Summary())
 		}
 	}
@@ -406,7 +406,7 @@ func expectWellFormedStatus(t *testing.T, want check.Status, edits map[string]hi
 	for name, edit := range edits {
 		run := goodRun()
 		edit(&run)
-		if got := check.Run(run, check.Options{}).Check("well-formed"); got.Status != want {
+		if got := runChecks(run, check.Options{}).Check("well-formed"); got.Status != want {
 			t.Errorf("%s: well-formed = %s, want %s: %+v", name, got.Status, want, got)
 		}
 	}

@@ -13,7 +13,6 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/chaos/faults"
-	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/jepsen-like/internal/cluster"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
@@ -151,7 +150,6 @@ func TestDiskReadOnlyStopsNode(t *testing.T) {
 // The other follower, healed, shows that the fault can be withdrawn. Its disk is deadly only for a moment at the start,
 // so it must survive its snapshots.
 func TestNodeRecoversFromKillDuringSnapshot(t *testing.T) {
-	testsize.Full(t, "writes until every node has taken several snapshots")
 	t.Parallel()
 	s := start(t, useChaosnode)
 	client := s.client(s.Endpoints()...)

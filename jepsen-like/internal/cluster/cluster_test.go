@@ -174,6 +174,7 @@ func TestUnsupportedFaults(t *testing.T) {
 // The harness is this test binary, run again with harnessEnv set. It starts three nodes, prints their PIDs,
 // pauses one, and prints "running".
 func TestNodesExitWithHarness(t *testing.T) {
+	usesRealCluster(t)
 	if runtime.GOOS != "linux" {
 		t.Skip("requires /proc")
 	}
@@ -244,6 +245,7 @@ func TestOpenRejectsInvalidConfig(t *testing.T) {
 
 // Broken names a deliberate bug for chaosnode. An unknown name makes the node exit, and Ready must report why.
 func TestReadyReportsExitedNode(t *testing.T) {
+	usesRealCluster(t)
 	c, err := cluster.Open(t.Context(), cluster.Config{
 		Dir: t.TempDir(), Nodes: 1, Program: cluster.Chaosnode, Binary: binaries.Chaosnode(t), Broken: "no such way",
 	})

@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/jepsen-like/internal/cluster"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/lease"
@@ -34,6 +35,7 @@ type fixture struct {
 // otherwise. If the test fails, the end of each node's log is printed.
 func start(t *testing.T, change func(*testing.T, *cluster.Config)) *fixture {
 	t.Helper()
+	usesRealCluster(t)
 	s := &fixture{t: t}
 	cfg := cluster.Config{Dir: t.TempDir(), Nodes: 3, Program: cluster.Leasenode, Binary: binaries.Leasenode(t), OnEvent: func(e history.NodeEvent) {
 		s.mu.Lock()
@@ -57,6 +59,12 @@ func start(t *testing.T, change func(*testing.T, *cluster.Config)) *fixture {
 	})
 	s.awaitReady()
 	return s
+}
+
+// usesRealCluster keeps a test out of the short run.
+func usesRealCluster(t *testing.T) {
+	t.Helper()
+	testsize.Full(t, "runs nodes on the real clock")
 }
 
 func defaults(*testing.T, *cluster.Config) {}

@@ -11,9 +11,11 @@ import (
 
 	"github.com/leasenode/leasenode/internal/base/atomicfile"
 	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 func TestVolumeLosesOnlyUnsyncedData(t *testing.T) {
+	testsize.Full(t, "needs root and loop devices")
 	if err := CheckPowerCuts(); err != nil {
 		t.Skip(err)
 	}
@@ -48,6 +50,7 @@ func TestVolumeLosesOnlyUnsyncedData(t *testing.T) {
 }
 
 func TestWipeOutlastsAPowerCut(t *testing.T) {
+	testsize.Full(t, "needs root and loop devices")
 	if err := CheckPowerCuts(); err != nil {
 		t.Skip(err)
 	}

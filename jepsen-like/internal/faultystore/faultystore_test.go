@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/jepsen-like/internal/faultystore"
 )
 
@@ -73,7 +74,7 @@ func TestHeldWritesArriveWithOrWithoutTheirClient(t *testing.T) {
 	statuses := make(chan int, 2)
 	go func() { statuses <- put(impatient, proxy) }()
 	go func() { statuses <- put(t.Context(), proxy) }()
-	require.Eventually(t, func() bool { return proxy.Affected() == 2 }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return proxy.Affected() == 2 }, polltest.Limit(), time.Millisecond)
 	leave()
 	require.Zero(t, <-statuses)
 	require.Empty(t, applied)

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/protocol"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/historytest"
@@ -45,7 +46,7 @@ func TestMemoryStoreIsLinearizable(t *testing.T) {
 			t.Run(fmt.Sprintf("attempts %d seed %d", attempts, seed), func(t *testing.T) {
 				t.Parallel()
 				run := historytest.Generate(setup(seed, attempts))
-				r := model.Check("k", run.Ops, model.Options{Timeout: time.Minute, RememberedGrants: 16})
+				r := model.Check("k", run.Ops, model.Options{Timeout: polltest.Limit(), RememberedGrants: 16})
 				t.Logf("%d operations, %d checked, %d possible: %v in %v", len(run.Ops), r.Checked, r.Possible, r.Status, r.Took)
 				if r.Status != porcupine.Ok {
 					t.Errorf("Check() = %v after %s, want Ok; stuck operations:", r.Status, r.After)

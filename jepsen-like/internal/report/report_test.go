@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/conformance"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/jepsen-like/internal/check"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/historytest"
@@ -78,6 +79,7 @@ func keys(n int) []string {
 // writeReport checks run, writes its report to dir, and returns the verdict and the page.
 func writeReport(t *testing.T, dir string, run history.Run, o check.Options) (check.Verdict, string) {
 	t.Helper()
+	o.PerKey = cmp.Or(o.PerKey, polltest.Limit())
 	verdict := check.Run(run, o)
 	require.NoError(t, report.Write(dir, run, verdict))
 	page, err := os.ReadFile(filepath.Join(dir, report.FileName))
@@ -135,7 +137,7 @@ func TestReportOfPassingRun(t *testing.T) {
 func TestReportOfFailingRun(t *testing.T) {
 	dir := reportDir(t, "fail")
 	run := exampleRun(time.Minute, 16, keys(6), conformance.BrokenStores()["RenewsAfterExpiry"])
-	verdict, page := writeReport(t, dir, run, check.Options{PerKey: 5 * time.Second})
+	verdict, page := writeReport(t, dir, run, check.Options{})
 	if verdict.Status() != check.Fail {
 		t.Fatalf("want FAIL, got %s", verdict.Summary())
 	}

@@ -20,10 +20,11 @@ import (
 const clockFastDrift = 0.1
 
 // Check applies the chaos checkers to a result of [Run], plus checkers of the nodes' internal
-// state.
-func Check(run history.Run) check.Verdict {
+// state. See [check.Options] for perKey.
+func Check(run history.Run, perKey time.Duration) check.Verdict {
 	p := drawProfile(uint64(run.Info.Seed))
 	o := check.Options{
+		PerKey:           perKey,
 		Rate:             nodeDrift,
 		Recovery:         recoveryTimeout,
 		RetainedGrants:   p.historyGrants,

@@ -14,6 +14,7 @@ import (
 	"github.com/leasenode/leasenode/admin/backup"
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/raftnet"
 )
@@ -33,8 +34,7 @@ type disaster struct {
 // no epoch may be reused, even for keys that were created, granted or retired after the backup, or granted by
 // a previous restore of it.
 func TestRestorePreservesExclusionAndEpochs(t *testing.T) {
-	skipIfShort(t)
-	for node := range 4 { // 0 to 2 save the backup from that node, and 3 from any node
+	for node := range testsize.Pick(4, 1) { // 0 to 2 save the backup from that node, and 3 from any node
 		t.Run(fmt.Sprint(node), func(t *testing.T) {
 			runScenario(t, threeNodes, noSetup, func(s *scenario) {
 				lost, closeClient := track(s)

@@ -78,7 +78,6 @@ func TestFailoverFromSilentLeaderTakesHalfASecond(t *testing.T) {
 // A firewall rejects connections between the leader and one follower, to which the leader looks dead. The
 // others still reach the leader, so there must be no election.
 func TestRejectedLinkCausesNoElection(t *testing.T) {
-	skipIfShort(t)
 	for _, n := range []int{3, 5} {
 		runScenario(t, n, noSetup, func(s *scenario) {
 			leader, term := s.awaitStableLeader()

@@ -37,7 +37,7 @@ func (s *scenario) crash(nodes ...int) {
 // A cluster grows from three nodes to five and back. A fault interrupts each step, and a retry completes it.
 // No epoch is skipped or reused.
 func TestMembershipChangesSurviveInterruption(t *testing.T) {
-	testsize.Full(t, "TestSeeds also interrupts membership changes")
+	testsize.Full(t, "runs 16 scenarios with five nodes")
 	for name, fault := range map[string]interruption{
 		"the leader crashes":  func(s *scenario, r changeRoles) { s.crash(r.leader) },
 		"the subject crashes": func(s *scenario, r changeRoles) { s.crash(r.subject) },

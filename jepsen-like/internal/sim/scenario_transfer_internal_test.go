@@ -17,7 +17,6 @@ import (
 // for one of three causes, and the target fails. Three of the five nodes are still healthy, so entries must
 // keep committing, and another node must lead within 8 s.
 func TestFailedTransferDoesNotStopWrites(t *testing.T) {
-	skipIfShort(t)
 	causes := map[string]func(s *scenario, leader int){
 		"slow disk": func(*scenario, int) {}, // the leader begins the transfer on its own
 		"shutdown":  func(s *scenario, leader int) { _ = s.Terminate(leader) },

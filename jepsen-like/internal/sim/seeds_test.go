@@ -18,6 +18,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/memdir"
+	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/jepsen-like/internal/check"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
@@ -34,7 +36,7 @@ var (
 	repeat     = flag.Int("repeat", 10, "how often to run the seed of -seed: the seed does not determine goroutine scheduling")
 	out        = flag.String("out", "", "an existing directory for the history, schedule, logs and report of each seed that fails")
 	shrinkTime = flag.Duration("shrink", 0, "look for a smaller schedule that still fails, for as long as this")
-	hangTime   = flag.Duration("hang", time.Minute, "real time without progress of simulated time after which a seed counts as hung")
+	hangTime   = flag.Duration("hang", 0, "real time without progress of simulated time after which a seed counts as hung; 0 for a minute, or half of -timeout under -short")
 	schedule   = flag.String("schedule", "", "a file with a schedule to run, -repeat times, instead of a seed's")
 )
 
@@ -189,7 +191,7 @@ func simulate(t *testing.T, s nemesis.Schedule, dir string) check.Verdict {
 	if err := errors.Join(failure, closeOut()); err != nil {
 		t.Errorf("seed %d: %v", s.Seed, err)
 	}
-	v := sim.Check(run)
+	v := sim.Check(run, testsize.Pick(0, polltest.Limit()))
 	if dir != "" && v.Status() != check.Pass {
 		assert.NoError(t, report.Write(dir, run, v))
 	}

@@ -1,6 +1,7 @@
 package sim_test
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"runtime/pprof"
@@ -10,6 +11,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/jepsen-like/internal/sim"
 )
 
@@ -32,8 +35,8 @@ func inBubble(t *testing.T, o sim.Options, run func()) {
 	// The watchdog counts ticks and not elapsed time, so a suspended process is not a hang.
 	stopWatchdog := every(time.Second, func() {
 		seconds := silent.Add(1)
-		if time.Duration(seconds)*time.Second > *hangTime {
-			exitHung(o, fmt.Sprintf("simulated time has stopped for %v", *hangTime))
+		if time.Duration(seconds)*time.Second > hangLimit() {
+			exitHung(o, fmt.Sprintf("simulated time has stopped for %v", hangLimit()))
 		}
 	})
 	defer stopWatchdog()
@@ -76,4 +79,8 @@ func exitHung(o sim.Options, reason string) {
 	fmt.Fprintf(os.Stderr, "\nseed %d: caught by hang: %s\n%s\n", o.Schedule.Seed, reason, rerunCommand(o.Schedule))
 	_ = os.RemoveAll(o.Dir)
 	os.Exit(1)
+}
+
+func hangLimit() time.Duration {
+	return cmp.Or(*hangTime, testsize.Pick(time.Minute, polltest.Limit()))
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/jepsen-like/internal/history"
 	"github.com/leasenode/leasenode/jepsen-like/internal/workload"
@@ -218,9 +219,8 @@ func TestDirectDoesNotRetry(t *testing.T) {
 	store, err := workload.NewDirect("127.0.0.1:1", nil) // no listener
 	require.NoError(t, err)
 	defer store.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), polltest.Limit())
 	defer cancel()
-	began := time.Now()
 	_, err = store.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Second})
 	if !errors.Is(err, lease.ErrUnavailable) {
 		t.Errorf("Acquire() = %v, want ErrUnavailable", err)
@@ -228,9 +228,7 @@ func TestDirectDoesNotRetry(t *testing.T) {
 	if _, err := store.Get(ctx, lease.GetRequest{Key: "k"}); !errors.Is(err, lease.ErrUnavailable) {
 		t.Errorf("Get() = %v, want ErrUnavailable", err)
 	}
-	if took := time.Since(began); took > 4*time.Second {
-		t.Errorf("the calls took %v, want no retries", took)
-	}
+	require.NoError(t, ctx.Err(), "the calls must not retry until their deadline")
 	if _, err := store.Renew(ctx, lease.RenewRequest{TTL: time.Nanosecond}); !errors.As(err, new(*lease.InvalidError)) {
 		t.Errorf("Renew() = %v, want InvalidError", err)
 	}
