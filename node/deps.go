@@ -47,6 +47,8 @@ type Deps struct {
 	// It restricts the node to loopback addresses. No flag or environment variable of a production
 	// node enables it.
 	TestClock bool
+	// DialService, if set, replaces TCP for the connections to JWT issuers and to the trace collector.
+	DialService func(ctx context.Context, addr string) (net.Conn, error)
 	// Yield, if set, replaces that of [raftnet.Config].
 	Yield func()
 	// OpenStores opens the log, the vote and the snapshots.

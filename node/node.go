@@ -152,6 +152,7 @@ func (n *Node) openTracing(ctx context.Context) (err error) {
 			Endpoint: n.cfg.OTLPEndpoint,
 			NodeID:   n.cfg.ID,
 			Logger:   n.deps.Logger.Named("trace"),
+			Dial:     n.deps.DialService,
 		})
 	}
 	return err

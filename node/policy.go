@@ -28,7 +28,7 @@ const policyInterval = 500 * time.Millisecond
 
 func (n *Node) openIssuers(context.Context) (err error) {
 	dir := filepath.Join(n.cfg.DataDir, "issuer-keys")
-	n.issuers, err = jwtauth.New(dir, n.deps.Logger.Named("jwt"), n.deps.Registry)
+	n.issuers, err = jwtauth.New(dir, n.deps.Logger.Named("jwt"), n.deps.Registry, n.deps.DialService)
 	return err
 }
 

@@ -9,6 +9,7 @@ import (
 	"encoding/json"
 	"encoding/pem"
 	"fmt"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -39,11 +40,21 @@ type Issuer struct {
 	key atomic.Pointer[jose.JSONWebKey]
 }
 
-// Start starts an issuer, which stops with the test.
+// Start starts an issuer on a loopback port. It stops with the test.
 func Start(t testing.TB) *Issuer {
+	return StartOn(t, func(addr string) (net.Listener, error) { return net.Listen("tcp", addr) })
+}
+
+// StartOn is [Start] on the network of listen.
+func StartOn(t testing.TB, listen func(addr string) (net.Listener, error)) *Issuer {
+	ln, err := listen("127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
 	i := &Issuer{t: t}
 	i.Rotate()
-	server := httptest.NewTLSServer(http.HandlerFunc(i.serve))
+	server := &httptest.Server{Listener: ln, Config: &http.Server{Handler: http.HandlerFunc(i.serve)}}
+	server.StartTLS()
 	t.Cleanup(func() {
 		server.CloseClientConnections()
 		server.Close()

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"time"
 
@@ -20,9 +21,12 @@ const (
 	maxResponseBytes = 1 << 20
 )
 
+// Dialer connects to an issuer at host:port.
+type Dialer func(ctx context.Context, addr string) (net.Conn, error)
+
 // fetch returns the public keys of an issuer as a JSON Web Key Set (JWKS), from a file or by OpenID
 // Connect discovery. It reads all files each time, since they are rotated.
-func fetch(ctx context.Context, files *smallfile.Reader, from access.KeySource) ([]byte, error) {
+func fetch(ctx context.Context, files *smallfile.Reader, dial Dialer, from access.KeySource) ([]byte, error) {
 	if from.JWKSFile != "" {
 		return files.ReadText(from.JWKSFile)
 	}
@@ -31,6 +35,9 @@ func fetch(ctx context.Context, files *smallfile.Reader, from access.KeySource) 
 		return nil, err
 	}
 	defer transport.base.CloseIdleConnections()
+	if dial != nil {
+		transport.base.DialContext = func(ctx context.Context, _, addr string) (net.Conn, error) { return dial(ctx, addr) }
+	}
 
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()

@@ -27,6 +27,7 @@ import (
 type Issuers struct {
 	dir       string
 	log       hclog.Logger
+	dial      Dialer
 	failures  *prometheus.CounterVec
 	refreshed *prometheus.GaugeVec
 	sources   map[access.KeySource]*source
@@ -34,11 +35,12 @@ type Issuers struct {
 	loops     sync.WaitGroup
 }
 
-// New returns an empty set of issuers, which saves discovered keys in dir.
-func New(dir string, log hclog.Logger, registry prometheus.Registerer) (*Issuers, error) {
+// New returns an empty set of issuers, which saves discovered keys in dir. If dial is nil, it reaches them by TCP.
+func New(dir string, log hclog.Logger, registry prometheus.Registerer, dial Dialer) (*Issuers, error) {
 	i := &Issuers{
-		dir: dir,
-		log: log,
+		dir:  dir,
+		log:  log,
+		dial: dial,
 		failures: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "leasenode_issuer_key_refresh_failures_total",
 			Help: "Failed attempts to read the keys of a JWT issuer.",
@@ -84,6 +86,7 @@ func (i *Issuers) start(origin access.KeySource) *source {
 	s := &source{
 		KeySource:     origin,
 		files:         &i.files,
+		dial:          i.dial,
 		dir:           i.dir,
 		log:           i.log.With("issuer", origin.URL),
 		refreshWanted: make(chan struct{}, 1),

@@ -22,6 +22,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/internal/test/issuertest"
+	"github.com/leasenode/leasenode/internal/test/pipenet"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
@@ -31,8 +32,13 @@ import (
 // policyWithIssuers returns a policy with the given "issuers:" section, ready to verify tokens, and its metrics.
 func policyWithIssuers(t testing.TB, section string) (*access.Policy, *prometheus.Registry) {
 	t.Helper()
+	return policyWithDialer(t, section, nil)
+}
+
+func policyWithDialer(t testing.TB, section string, dial jwtauth.Dialer) (*access.Policy, *prometheus.Registry) {
+	t.Helper()
 	registry := prometheus.NewRegistry()
-	issuers, err := jwtauth.New(t.TempDir(), hclog.NewNullLogger(), registry)
+	issuers, err := jwtauth.New(t.TempDir(), hclog.NewNullLogger(), registry, dial)
 	require.NoError(t, err)
 	t.Cleanup(issuers.Close)
 	p, err := access.Parse([]byte("rules: [{identities: ['ci:a'], permissions: [admin]}]\n" + section))
@@ -53,51 +59,53 @@ func login(p *access.Policy, token string) lease.Code {
 }
 
 func TestInvalidTokensAreRejected(t *testing.T) {
-	issuer := issuertest.Start(t)
-	_, section := writeJWKS(t, issuer.URL, issuer.JWKS())
-	p, _ := policyWithIssuers(t, section)
-	changed := func(change func(*jwt.Claims)) string {
-		claims := issuer.Claims("ci:a", time.Hour)
-		change(&claims)
-		return issuer.Sign(claims, jose.ES256, issuer.Key())
-	}
-	valid := changed(func(*jwt.Claims) {})
-	if code := login(p, valid); code != "" {
-		t.Fatalf("login with a valid token = %q, want success", code)
-	}
-	if n := testing.AllocsPerRun(1000, func() { login(p, valid) }); n > 5 {
-		t.Errorf("%v allocations: the result is not cached", n)
-	}
-	parts := strings.Split(valid, ".") // the header, the claims and the signature
-	other := strings.Split(issuer.Token("ci:b", time.Hour), ".")
-	for name, token := range map[string]string{
-		"expired":   issuer.Token("ci:a", -time.Second),
-		"no expiry": changed(func(c *jwt.Claims) { c.Expiry = nil }),
-		"not valid yet": changed(func(c *jwt.Claims) {
-			c.NotBefore = jwt.NewNumericDate(time.Now().Add(2 * time.Minute))
-		}),
-		"wrong audience":  changed(func(c *jwt.Claims) { c.Audience = jwt.Audience{"other"} }),
-		"no audience":     changed(func(c *jwt.Claims) { c.Audience = nil }),
-		"wrong issuer":    changed(func(c *jwt.Claims) { c.Issuer += "/other" }),
-		"too large":       changed(func(c *jwt.Claims) { c.ID = strings.Repeat("a", 16<<10) }),
-		"empty subject":   issuer.Token("", time.Hour),
-		"long subject":    issuer.Token(strings.Repeat(":", 513), time.Hour),
-		"URI subject":     issuer.Token("spiffe://example.org/a", time.Hour),
-		"address subject": issuer.Token("@2001:db8::/64", time.Hour),
-		"two lines":       issuer.Token("ci:a\nb", time.Hour),
-		"unsigned":        base64.RawURLEncoding.EncodeToString([]byte(`{"alg":"none"}`)) + "." + parts[1] + ".",
-		"no signature":    parts[0] + "." + parts[1] + ".",
-		"other claims":    parts[0] + "." + other[1] + "." + parts[2],
-		"HMAC": issuer.Sign(issuer.Claims("ci:a", time.Hour), jose.HS256, jose.JSONWebKey{
-			Key:   issuer.JWKS(),
-			KeyID: issuer.Key().KeyID,
-		}),
-		"malformed": "..",
-	} {
-		if code := login(p, token); code != lease.CodeUnauthenticated {
-			t.Errorf("%s: login = %q, want UNAUTHENTICATED", name, code)
+	synctest.Test(t, func(t *testing.T) {
+		issuer := issuertest.StartOn(t, new(pipenet.Loopback).Listen)
+		_, section := writeJWKS(t, issuer.URL, issuer.JWKS())
+		p, _ := policyWithIssuers(t, section)
+		changed := func(change func(*jwt.Claims)) string {
+			claims := issuer.Claims("ci:a", time.Hour)
+			change(&claims)
+			return issuer.Sign(claims, jose.ES256, issuer.Key())
 		}
-	}
+		valid := changed(func(*jwt.Claims) {})
+		if code := login(p, valid); code != "" {
+			t.Fatalf("login with a valid token = %q, want success", code)
+		}
+		if n := testing.AllocsPerRun(1000, func() { login(p, valid) }); n > 5 {
+			t.Errorf("%v allocations: the result is not cached", n)
+		}
+		parts := strings.Split(valid, ".") // the header, the claims and the signature
+		other := strings.Split(issuer.Token("ci:b", time.Hour), ".")
+		for name, token := range map[string]string{
+			"expired":   issuer.Token("ci:a", -time.Second),
+			"no expiry": changed(func(c *jwt.Claims) { c.Expiry = nil }),
+			"not valid yet": changed(func(c *jwt.Claims) {
+				c.NotBefore = jwt.NewNumericDate(time.Now().Add(2 * time.Minute))
+			}),
+			"wrong audience":  changed(func(c *jwt.Claims) { c.Audience = jwt.Audience{"other"} }),
+			"no audience":     changed(func(c *jwt.Claims) { c.Audience = nil }),
+			"wrong issuer":    changed(func(c *jwt.Claims) { c.Issuer += "/other" }),
+			"too large":       changed(func(c *jwt.Claims) { c.ID = strings.Repeat("a", 16<<10) }),
+			"empty subject":   issuer.Token("", time.Hour),
+			"long subject":    issuer.Token(strings.Repeat(":", 513), time.Hour),
+			"URI subject":     issuer.Token("spiffe://example.org/a", time.Hour),
+			"address subject": issuer.Token("@2001:db8::/64", time.Hour),
+			"two lines":       issuer.Token("ci:a\nb", time.Hour),
+			"unsigned":        base64.RawURLEncoding.EncodeToString([]byte(`{"alg":"none"}`)) + "." + parts[1] + ".",
+			"no signature":    parts[0] + "." + parts[1] + ".",
+			"other claims":    parts[0] + "." + other[1] + "." + parts[2],
+			"HMAC": issuer.Sign(issuer.Claims("ci:a", time.Hour), jose.HS256, jose.JSONWebKey{
+				Key:   issuer.JWKS(),
+				KeyID: issuer.Key().KeyID,
+			}),
+			"malformed": "..",
+		} {
+			if code := login(p, token); code != lease.CodeUnauthenticated {
+				t.Errorf("%s: login = %q, want UNAUTHENTICATED", name, code)
+			}
+		}
+	})
 }
 
 // The names of certificates and static tokens, such as "admin", are usually single words.
@@ -193,28 +201,30 @@ func TestKeyFileIsReloaded(t *testing.T) {
 
 // A flood of tokens with random key IDs must cause at most one fetch every 2 s.
 func TestUnknownKeysAreFetchedAtALimitedRate(t *testing.T) {
-	testsize.Full(t, "waits for a second fetch")
-	issuer := issuertest.Start(t)
-	began := time.Now()
-	p, _ := policyWithIssuers(t, issuer.Policy)
-	old := issuer.Token("ci:a", time.Hour)
-	polltest.Eventually(t, 30*time.Second, "the key is fetched", func() bool { return login(p, old) == "" })
-	issuer.Rotate()
-	polltest.Eventually(t, 30*time.Second, "the new key is fetched", func() bool {
-		for range 50 {
-			login(p, issuer.Sign(issuer.Claims("ci:a", time.Hour), jose.ES256, jose.JSONWebKey{
-				Key:   issuer.Key().Key,
-				KeyID: rand.Text(),
-			}))
+	synctest.Test(t, func(t *testing.T) {
+		var network pipenet.Loopback
+		issuer := issuertest.StartOn(t, network.Listen)
+		began := time.Now()
+		p, _ := policyWithDialer(t, issuer.Policy, network.Dial)
+		old := issuer.Token("ci:a", time.Hour)
+		polltest.Eventually(t, 30*time.Second, "the key is fetched", func() bool { return login(p, old) == "" })
+		issuer.Rotate()
+		polltest.Eventually(t, 30*time.Second, "the new key is fetched", func() bool {
+			for range testsize.Pick(50, 5) {
+				login(p, issuer.Sign(issuer.Claims("ci:a", time.Hour), jose.ES256, jose.JSONWebKey{
+					Key:   issuer.Key().Key,
+					KeyID: rand.Text(),
+				}))
+			}
+			return login(p, issuer.Token("ci:a", time.Hour)) == ""
+		})
+		if got, limit := issuer.Fetches.Load(), 1+int64(time.Since(began)/(2*time.Second)); got > limit {
+			t.Errorf("%d fetches, want at most %d", got, limit)
 		}
-		return login(p, issuer.Token("ci:a", time.Hour)) == ""
+		if login(p, old) == "" {
+			t.Error("a withdrawn key is accepted")
+		}
 	})
-	if got, limit := issuer.Fetches.Load(), 1+int64(time.Since(began)/(2*time.Second)); got > limit {
-		t.Errorf("%d fetches, want at most %d", got, limit)
-	}
-	if login(p, old) == "" {
-		t.Error("a withdrawn key is accepted")
-	}
 }
 
 func BenchmarkCachedToken(b *testing.B) {

@@ -88,6 +88,7 @@ func checkFiles(files *smallfile.Reader, from access.KeySource) error {
 type source struct {
 	access.KeySource
 	files         *smallfile.Reader
+	dial          Dialer // nil for TCP
 	dir           string
 	log           hclog.Logger
 	failures      prometheus.Counter
@@ -164,7 +165,7 @@ func sleep(ctx context.Context, d time.Duration, interrupt <-chan struct{}) {
 // read, the previous keys stay in use.
 func (s *source) refresh(ctx context.Context) error {
 	number := s.lastStarted.Add(1)
-	text, err := fetch(ctx, s.files, s.KeySource)
+	text, err := fetch(ctx, s.files, s.dial, s.KeySource)
 	if err != nil {
 		return err
 	}

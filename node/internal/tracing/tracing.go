@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"strings"
 	"time"
@@ -52,11 +53,17 @@ type Config struct {
 	Endpoint string
 	NodeID   string
 	Logger   hclog.Logger
+	// Dial, if set, replaces TCP.
+	Dial func(ctx context.Context, addr string) (net.Conn, error)
 }
 
 // New starts an exporter. It does not wait for the collector.
 func New(ctx context.Context, cfg Config) (*Tracer, error) {
-	exporter, err := otlptracegrpc.New(ctx, otlptracegrpc.WithEndpointURL(cfg.Endpoint))
+	target := []otlptracegrpc.Option{otlptracegrpc.WithEndpointURL(cfg.Endpoint)}
+	if cfg.Dial != nil {
+		target = append(target, otlptracegrpc.WithDialOption(grpc.WithContextDialer(cfg.Dial)))
+	}
+	exporter, err := otlptracegrpc.New(ctx, target...)
 	if err != nil {
 		return nil, fmt.Errorf("create trace exporter for %s: %w", cfg.Endpoint, err)
 	}
