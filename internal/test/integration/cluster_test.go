@@ -2,39 +2,36 @@ package integration_test
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
-	"flag"
-	"runtime"
-	"strconv"
+	"net"
+	"net/http"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/test/nodetest"
+	"github.com/leasenode/leasenode/internal/test/pipenet"
 	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
 )
 
-func TestMain(m *testing.M) {
-	// With the race detector, even an idle cluster is expensive. With more than one for each CPU, their pings and
-	// heartbeats crowd out the tests on a busy machine, and the suite takes longer.
-	flag.Parse()
-	parallel := flag.Lookup("test.parallel").Value.(flag.Getter)
-	if cpus := runtime.GOMAXPROCS(0); raceDetector && parallel.Get().(int) > cpus {
-		_ = parallel.Set(strconv.Itoa(cpus)) // a valid number
-	}
-	goleak.VerifyTestMain(m)
-}
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// cluster runs nodes in this process, with real sockets, bbolt and gRPC.
+// cluster runs nodes in this process, with real bbolt and gRPC.
 type cluster struct {
 	*nodetest.Cluster
-	t     testing.TB
+	t testing.TB
+	// clock is that of the nodes. Holders need it too: their default comes from the kernel, and is always real.
 	clock lease.Clock
 	// options configure the clients that dial returns.
 	options []client.Option
@@ -44,18 +41,39 @@ type cluster struct {
 	configure func(cfg *node.Config, deps *node.Deps)
 }
 
-// newCluster returns a cluster of n nodes, n1 and so on, none of them started.
+// newCluster returns a cluster of n nodes, n1 and so on, none of them started. It has a network of its own, in
+// memory. Call it in synctest.Test.
 func newCluster(t testing.TB, n int) *cluster {
 	t.Helper()
+	return newClusterOn(t, new(pipenet.Loopback), n)
+}
+
+// newClusterOn is newCluster on a network that it shares with other clusters or servers.
+func newClusterOn(t testing.TB, network nodetest.Network, n int) *cluster {
+	t.Helper()
+	synctest.Wait() // panics on the real clock
+	// net/http keeps a failed connection for 500 ms after its server has closed, and the bubble must outlast that.
+	t.Cleanup(func() { time.Sleep(time.Second) })
 	c := &cluster{t: t, clock: lease.NewSystemClock()}
-	c.Cluster = nodetest.New(t, n, func(_ int, cfg *node.Config, deps *node.Deps) {
-		deps.Clock = c.clock
-		deps.TestClock = c.now != nil
-		if c.configure != nil {
-			c.configure(cfg, deps)
-		}
-	})
+	c.Cluster = nodetest.NewOn(t, network, n, c.configureNode)
 	return c
+}
+
+// newRealCluster is newCluster with real sockets and the real clock. It skips a short test.
+func newRealCluster(t testing.TB, n int) *cluster {
+	t.Helper()
+	testsize.Full(t, "runs a cluster on the real clock")
+	c := &cluster{t: t, clock: lease.NewSystemClock()}
+	c.Cluster = nodetest.New(t, n, c.configureNode)
+	return c
+}
+
+func (c *cluster) configureNode(_ int, cfg *node.Config, deps *node.Deps) {
+	deps.Clock = c.clock
+	deps.TestClock = c.now != nil
+	if c.configure != nil {
+		c.configure(cfg, deps)
+	}
 }
 
 // startCluster returns a cluster of n running nodes with a leader.
@@ -183,8 +201,33 @@ func (c *cluster) dialFollower() *client.Client {
 // dialOnly returns a client that is pinned to node i and ignores leader hints.
 func (c *cluster) dialOnly(i int) *client.Client {
 	c.t.Helper()
-	client, err := nodetest.Dial([]string{c.APIs[i]}, client.WithFixedEndpoints())
+	client, err := c.Dial([]string{c.APIs[i]}, client.WithFixedEndpoints())
 	require.NoError(c.t, err)
 	c.t.Cleanup(func() { _ = client.Close() })
 	return client
+}
+
+// transport returns an HTTP transport on the cluster's network. config may be nil.
+func (c *cluster) transport(config *tls.Config) *http.Transport {
+	transport := &http.Transport{
+		TLSClientConfig: config,
+		DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) {
+			return c.Network().Dial(ctx, addr)
+		},
+	}
+	c.t.Cleanup(transport.CloseIdleConnections)
+	return transport
+}
+
+// httpClient returns an HTTP client on the cluster's network, without TLS.
+func (c *cluster) httpClient() *http.Client { return &http.Client{Transport: c.transport(nil)} }
+
+// grpcConn returns a gRPC connection to addr on the cluster's network.
+func (c *cluster) grpcConn(addr string, creds credentials.TransportCredentials, options ...grpc.DialOption) *grpc.ClientConn {
+	c.t.Helper()
+	options = append(options, grpc.WithTransportCredentials(creds), grpc.WithContextDialer(c.Network().Dial))
+	conn, err := grpc.NewClient("passthrough:///"+addr, options...)
+	require.NoError(c.t, err)
+	c.t.Cleanup(func() { _ = conn.Close() })
+	return conn
 }

@@ -6,6 +6,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -62,27 +63,31 @@ func TestWildcardAddressCannotBeAdvertised(t *testing.T) {
 
 func TestInitRejectsEvenMemberCount(t *testing.T) {
 	t.Parallel()
-	for _, n := range []int{2, 4} {
-		c := newCluster(t, n)
-		c.startEmpty(0) // node 0 runs, and waits for init
-		_, err := c.dial(0).Init(c.within(time.Minute), lease.InitRequest{})
-		if err == nil || !strings.Contains(err.Error(), "cluster: lists") ||
-			!strings.Contains(err.Error(), "list 1, 3 or 5") {
-			t.Errorf("Init() with %d nodes = %v, want a rejection", n, err)
+	synctest.Test(t, func(t *testing.T) {
+		for _, n := range []int{2, 4} {
+			c := newCluster(t, n)
+			c.startEmpty(0) // node 0 runs, and waits for init
+			_, err := c.dial(0).Init(c.within(time.Minute), lease.InitRequest{})
+			if err == nil || !strings.Contains(err.Error(), "cluster: lists") ||
+				!strings.Contains(err.Error(), "list 1, 3 or 5") {
+				t.Errorf("Init() with %d nodes = %v, want a rejection", n, err)
+			}
+			identity, err := peer.ReadIdentity(c.Config(0).DataDir)
+			if err != nil || identity.Current().Exists() {
+				t.Errorf("identity with %d nodes = %v, %v, want no membership", n, identity, err)
+			}
 		}
-		identity, err := peer.ReadIdentity(c.Config(0).DataDir)
-		if err != nil || identity.Current().Exists() {
-			t.Errorf("identity with %d nodes = %v, %v, want no membership", n, identity, err)
-		}
-	}
+	})
 }
 
 // Only init rejects an even number of members. A cluster that already has two must start.
 func TestRestartAllowsEvenMemberCount(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 2)
-	c.writeMembership(fsm.DefaultSettings())
-	c.startAll()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 2)
+		c.writeMembership(fsm.DefaultSettings())
+		c.startAll()
+	})
 }
 
 // writeMembership leaves the data directories as if the nodes had exited between the bootstrap and the
@@ -169,17 +174,19 @@ func TestValidateLimitsSizeFlags(t *testing.T) {
 
 func TestKeyLimit(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	c.configure = func(cfg *node.Config, _ *node.Deps) { cfg.MaxKeys = 2 }
-	c.startAll()
-	c.acquire("a")
-	c.acquire("b")
-	_, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "c", Owner: "o", TTL: time.Hour})
-	var exhausted *lease.ExhaustedError
-	require.ErrorAs(t, err, &exhausted, "a third key")
-	require.EqualValues(t, "keys", exhausted.Resource)
-	require.EqualValues(t, 2, exhausted.Limit)
-	require.ErrorContains(t, err, "2")
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3)
+		c.configure = func(cfg *node.Config, _ *node.Deps) { cfg.MaxKeys = 2 }
+		c.startAll()
+		c.acquire("a")
+		c.acquire("b")
+		_, err := c.dial().Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "c", Owner: "o", TTL: time.Hour})
+		var exhausted *lease.ExhaustedError
+		require.ErrorAs(t, err, &exhausted, "a third key")
+		require.EqualValues(t, "keys", exhausted.Resource)
+		require.EqualValues(t, 2, exhausted.Limit)
+		require.ErrorContains(t, err, "2")
+	})
 }
 
 func TestOpenReportsAllConfigErrors(t *testing.T) {
@@ -211,27 +218,31 @@ func TestOpenReportsAllConfigErrors(t *testing.T) {
 
 func TestOpenRejectsLockedDataDirectory(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 1)
-	other := newCluster(t, 1)
-	other.Dir = c.Dir
-	if n, err := other.Open(c.within(time.Minute), 0); err == nil {
-		_ = n.Close()
-		t.Error("a second node opened the directory")
-	}
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 1)
+		other := newClusterOn(t, c.Network(), 1)
+		other.Dir = c.Dir
+		if n, err := other.Open(c.within(time.Minute), 0); err == nil {
+			_ = n.Close()
+			t.Error("a second node opened the directory")
+		}
+	})
 }
 
 func TestOpenReportsPortConflict(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t, 1)
-	other := newCluster(t, 1)
-	taken := c.APIs[0]
-	other.configure = func(cfg *node.Config, _ *node.Deps) { cfg.APIAddr = taken }
-	if n, err := other.Open(c.within(time.Minute), 0); err == nil {
-		_ = n.Close()
-		t.Error("two nodes listen on one port")
-	} else if msg := err.Error(); !strings.Contains(msg, "api-addr") || !strings.Contains(msg, taken) {
-		t.Errorf("Open() = %v, want the flag and the address", err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 1)
+		other := newClusterOn(t, c.Network(), 1)
+		taken := c.APIs[0]
+		other.configure = func(cfg *node.Config, _ *node.Deps) { cfg.APIAddr = taken }
+		if n, err := other.Open(c.within(time.Minute), 0); err == nil {
+			_ = n.Close()
+			t.Error("two nodes listen on one port")
+		} else if msg := err.Error(); !strings.Contains(msg, "api-addr") || !strings.Contains(msg, taken) {
+			t.Errorf("Open() = %v, want the flag and the address", err)
+		}
+	})
 }
 
 func TestValidateLimitsPriority(t *testing.T) {

@@ -6,56 +6,55 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/internal/test/conformance"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
 )
 
-// TestConformance runs the lease.Store and lease.Watcher suites against real nodes.
+// TestConformance runs the lease.Store and lease.Watcher suites against real nodes. With three nodes, the client calls
+// a follower, which also exercises the leader.
 func TestConformance(t *testing.T) {
-	for _, c := range []struct {
-		name  string
-		nodes int
-		dial  func(*cluster) *client.Client
-	}{
-		{"one node", 1, func(c *cluster) *client.Client { return c.dial() }},
-		{"three nodes", 3, func(c *cluster) *client.Client { return c.dial() }},
-		{"three nodes through a follower", 3, func(c *cluster) *client.Client { return c.dialFollower() }},
+	t.Parallel()
+	subject := func(store *client.Client) conformance.Subject {
+		return conformance.Subject{Store: store, Watcher: store, Retries: true}
+	}
+	t.Run("one node", func(t *testing.T) {
+		testsize.Full(t, "repeats both suites without replication")
+		runConformance(t, 1, func(c *cluster) conformance.Subject { return subject(c.dial()) })
+	})
+	t.Run("three nodes through a follower", func(t *testing.T) {
+		runConformance(t, 3, func(c *cluster) conformance.Subject { return subject(c.dialFollower()) })
+	})
+}
+
+// runConformance runs each suite on a new cluster, through the store and the watcher that connect returns. The suites
+// move the paused cluster clock with Advance, and use Compact to push old watch events out of the nodes' small event
+// logs.
+func runConformance(t *testing.T, nodes int, connect func(*cluster) conformance.Subject) {
+	for name, run := range map[string]func(context.Context, conformance.Subject) []conformance.Failure{
+		"as a store":   conformance.Run,
+		"as a watcher": conformance.RunWatch,
 	} {
-		t.Run(c.name, func(t *testing.T) {
-			if testing.Short() && c.name != "three nodes through a follower" {
-				t.Skip("the follower case also exercises the leader")
-			}
+		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			cluster := newCluster(t, c.nodes)
-			cluster.pauseClock()
-			cluster.configure = func(_ *node.Config, deps *node.Deps) { deps.EventLog = eventlog.Limits{Events: retainedEvents} }
-			cluster.startAll()
-			store := c.dial(cluster)
-			subject := conformance.Subject{
-				Store:   store,
-				Retries: true,
-				Watcher: store,
-				Advance: cluster.advance,
-				Compact: cluster.compactor(store),
-			}
-			for name, run := range map[string]func(context.Context, conformance.Subject) []conformance.Failure{
-				"as a store":   conformance.Run,
-				"as a watcher": conformance.RunWatch,
-			} {
-				t.Run(name, func(t *testing.T) {
-					if testing.Short() && name == "as a watcher" {
-						t.Skip("mostly covered by the other watch tests")
-					}
-					for _, failure := range run(cluster.within(5*time.Minute), subject) {
-						t.Errorf("%s: %v", failure.Check, failure.Err)
-					}
-				})
-			}
+			synctest.Test(t, func(t *testing.T) {
+				c := newCluster(t, nodes)
+				c.pauseClock()
+				c.configure = func(_ *node.Config, deps *node.Deps) { deps.EventLog = eventlog.Limits{Events: retainedEvents} }
+				c.startAll()
+				subject := connect(c)
+				subject.Advance = c.advance
+				subject.Compact = c.compactor(subject.Store)
+				for _, failure := range run(c.within(5*time.Minute), subject) {
+					t.Errorf("%s: %v", failure.Check, failure.Err)
+				}
+			})
 		})
 	}
 }

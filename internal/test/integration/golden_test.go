@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -22,6 +23,7 @@ import (
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/protocol"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
 )
@@ -78,7 +80,7 @@ func TestGoldenDirectoriesOpen(t *testing.T) {
 		for _, archive := range archives {
 			t.Run(filepath.Base(archive), func(t *testing.T) {
 				t.Parallel()
-				testDirectoryOpens(t, archive, want)
+				synctest.Test(t, func(t *testing.T) { testDirectoryOpens(t, archive, want) })
 			})
 		}
 	})
@@ -109,42 +111,46 @@ func testDirectoryOpens(t *testing.T, archive string, want goldenContent) {
 func TestGoldenBackupsRestore(t *testing.T) {
 	t.Parallel()
 	forEachGolden(t, func(t *testing.T, path string, want goldenContent) {
-		summary, err := backup.Read(path + ".backup")
-		require.NoError(t, err)
-		equalJSON(t, summary, want.Backup)
-		equalJSON(t, backupRecords(t, path+".backup"), want.Records)
-
-		now := summary.Created.Add(time.Hour)
-		restore, err := backup.Prepare(path+".backup", backup.Options{Now: now, HoldOff: new(time.Duration(0))})
-		require.NoError(t, err)
-		c := startCluster(t, 1)
-		store := c.dial()
-		if _, err := restore.Run(c.within(time.Minute), store, func(lease.RestoreProgress) {}); err != nil {
-			t.Fatal(err)
-		}
-		got := c.content()
-		base := uint64(now.UnixMicro()) // the base epoch is the time of the restore
-		equalJSON(t, got.Settings, want.Settings)
-		if len(got.Records) != len(want.Records) {
-			t.Fatalf("restored %d records, want %d", len(got.Records), len(want.Records))
-		}
-		for i, r := range want.Records {
-			// A restore expires every lease and raises its epoch to the base epoch.
-			r.Epoch = base
-			r.LeaseUntil = got.Records[i].LeaseUntil
-			r.Evicted = false
-			r.Session = 0
-			equalJSON(t, got.Records[i], r)
-			next, err := store.Acquire(c.within(time.Minute), lease.AcquireRequest{
-				Key:   r.Key,
-				Owner: "other",
-				TTL:   time.Minute,
-			})
-			if err != nil || next.Record.Epoch != base+1 {
-				t.Errorf("acquire %s: got epoch %d, %v; want %d", r.Key, next.Record.Epoch, err, base+1)
-			}
-		}
+		synctest.Test(t, func(t *testing.T) { testBackupRestores(t, path, want) })
 	})
+}
+
+func testBackupRestores(t *testing.T, path string, want goldenContent) {
+	summary, err := backup.Read(path + ".backup")
+	require.NoError(t, err)
+	equalJSON(t, summary, want.Backup)
+	equalJSON(t, backupRecords(t, path+".backup"), want.Records)
+
+	now := summary.Created.Add(time.Hour)
+	restore, err := backup.Prepare(path+".backup", backup.Options{Now: now, HoldOff: new(time.Duration(0))})
+	require.NoError(t, err)
+	c := startCluster(t, 1)
+	store := c.dial()
+	if _, err := restore.Run(c.within(time.Minute), store, func(lease.RestoreProgress) {}); err != nil {
+		t.Fatal(err)
+	}
+	got := c.content()
+	base := uint64(now.UnixMicro()) // the base epoch is the time of the restore
+	equalJSON(t, got.Settings, want.Settings)
+	if len(got.Records) != len(want.Records) {
+		t.Fatalf("restored %d records, want %d", len(got.Records), len(want.Records))
+	}
+	for i, r := range want.Records {
+		// A restore expires every lease and raises its epoch to the base epoch.
+		r.Epoch = base
+		r.LeaseUntil = got.Records[i].LeaseUntil
+		r.Evicted = false
+		r.Session = 0
+		equalJSON(t, got.Records[i], r)
+		next, err := store.Acquire(c.within(time.Minute), lease.AcquireRequest{
+			Key:   r.Key,
+			Owner: "other",
+			TTL:   time.Minute,
+		})
+		if err != nil || next.Record.Epoch != base+1 {
+			t.Errorf("acquire %s: got epoch %d, %v; want %d", r.Key, next.Record.Epoch, err, base+1)
+		}
+	}
 }
 
 // backupRecords returns the records of a backup, with times in milliseconds as in the API.
@@ -163,6 +169,7 @@ func backupRecords(t testing.TB, path string) (records []lease.Record) {
 }
 
 func TestWriteGoldenDirectories(t *testing.T) {
+	testsize.Full(t, "runs a cluster on the real clock")
 	if *newGolden == "" {
 		t.Skip("writes golden data; see -golden")
 	}
@@ -170,7 +177,7 @@ func TestWriteGoldenDirectories(t *testing.T) {
 	if err := os.Mkdir(dir, 0o755); err != nil {
 		t.Fatalf("golden data is never overwritten: %v", err)
 	}
-	c := newCluster(t, 1)
+	c := newRealCluster(t, 1)
 	c.configure = func(cfg *node.Config, _ *node.Deps) {
 		cfg.SnapshotMiB = 1
 		cfg.LogTailMiB = 1
@@ -273,9 +280,9 @@ func (c *cluster) fillUntilSnapshot() {
 	c.t.Helper()
 	store := c.dial()
 	ctx := c.within(time.Minute)
-	for {
+	c.eventually("n1 takes a snapshot", func(context.Context) bool {
 		if taken, _ := filepath.Glob(filepath.Join(c.Dir, "n1", "snapshots", "*[0-9]", "meta.json")); len(taken) > 0 {
-			return
+			return true
 		}
 		r, err := store.Acquire(ctx, lease.AcquireRequest{
 			Key:        "filler/released",
@@ -287,7 +294,8 @@ func (c *cluster) fillUntilSnapshot() {
 			_, err = store.Release(ctx, lease.ReleaseRequest{Key: r.Record.Key, Owner: "o", Epoch: r.Record.Epoch})
 		}
 		require.NoError(c.t, err)
-	}
+		return false
+	})
 }
 
 // content returns the cluster's current state.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -40,10 +41,6 @@ type holderFixture struct {
 // Paused clocks make expiry exact to the millisecond, on the nodes and in the holders.
 func TestHolderDeadlinesOnRealNodes(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	c.pauseClock()
-	c.startAll()
-	client := c.dial()
 	for name, test := range map[string]func(*holderFixture){
 		"holder fences one margin before expiry":     fencesBeforeExpiry,
 		"renewal restarts the TTL at the same epoch": renewalRestartsTTL,
@@ -60,7 +57,13 @@ func TestHolderDeadlinesOnRealNodes(t *testing.T) {
 		"invalid configuration is rejected locally":  invalidConfigIsRejected,
 	} {
 		t.Run(name, func(t *testing.T) {
-			test(&holderFixture{T: t, cluster: c, store: leasetest.NewFaulty(noDeadlineStore{client, c}), key: name})
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				c := newCluster(t, 3)
+				c.pauseClock()
+				c.startAll()
+				test(&holderFixture{T: t, cluster: c, store: leasetest.NewFaulty(noDeadlineStore{c.dial(), c}), key: name})
+			})
 		})
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -17,7 +18,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/peer"
-	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
 	"github.com/leasenode/leasenode/raftnet"
@@ -136,23 +136,24 @@ func (c *logCluster) awaitCatchUp(i int) {
 
 // After 8 MiB of writes, each node must have a snapshot, a tail, at most 1 MiB to replay, and at most 5 MiB in all.
 func TestLogSizeIsLimited(t *testing.T) {
-	testsize.Full(t, "TestMembershipSurvivesLogCompaction also covers compaction")
 	t.Parallel()
-	c := startLogCluster(t, 1)
-	c.write(8 << 10)
-	for i, p := range c.Peers {
-		c.awaitCatchUp(i)
-		c.eventually(p.ID+" compacts its log", func(context.Context) bool {
-			m := c.gather(t, p.ID)
-			// If a follower has lagged, a node's tail can be missing or too long until its next snapshot.
-			if m.count("leasenode_log_replay_entries") >= m.count("leasenode_log_entries") ||
-				m.count("leasenode_log_data_bytes") > 5<<20 {
-				c.write(128) // toward that snapshot
-				return false
-			}
-			return m.count("leasenode_log_replay_bytes") <= 1<<20 && m.count("leasenode_snapshot_bytes") > 0
-		})
-	}
+	synctest.Test(t, func(t *testing.T) {
+		c := startLogCluster(t, 1)
+		c.write(8 << 10)
+		for i, p := range c.Peers {
+			c.awaitCatchUp(i)
+			c.eventually(p.ID+" compacts its log", func(context.Context) bool {
+				m := c.gather(t, p.ID)
+				// If a follower has lagged, a node's tail can be missing or too long until its next snapshot.
+				if m.count("leasenode_log_replay_entries") >= m.count("leasenode_log_entries") ||
+					m.count("leasenode_log_data_bytes") > 5<<20 {
+					c.write(128) // toward that snapshot
+					return false
+				}
+				return m.count("leasenode_log_replay_bytes") <= 1<<20 && m.count("leasenode_snapshot_bytes") > 0
+			})
+		}
+	})
 }
 
 // writeToSnapshot writes about 1 MiB, until the leader has taken another snapshot.
@@ -174,59 +175,69 @@ func (c *logCluster) writeToSnapshot() {
 	c.eventually("the snapshot is taken", noneDue)
 }
 
+// stopFollower stops node i, and lets the leader notice. For a follower that it takes for responsive, the leader would
+// keep a longer tail.
+func (c *logCluster) stopFollower(i int) {
+	c.Stop(i)
+	time.Sleep(5 * time.Second)
+}
+
 // Only a follower that is behind the retained log receives a snapshot.
 func TestFollowerCatchesUpFromLogTail(t *testing.T) {
-	testsize.Full(t, "TestMembershipSurvivesLogCompaction covers compaction, and the simulation covers snapshot transfer")
 	t.Parallel()
-	c := startLogCluster(t, 2)
+	synctest.Test(t, func(t *testing.T) {
+		c := startLogCluster(t, 2)
 
-	// The follower misses about 1 MiB, which fits in the tail of 2 MiB.
-	c.write(1 << 10)
-	behind := (c.leader() + 1) % 3
-	c.awaitCatchUp(behind)
-	c.Stop(behind)
-	before := c.sent.Load()
-	c.writeToSnapshot()
-	c.Start(behind)
-	c.awaitCatchUp(behind)
-	if got := c.sent.Load() - before; got != 0 {
-		t.Errorf("a follower within the log tail received %d snapshots, want 0", got)
-	}
+		// The follower misses about 1 MiB, which fits in the tail of 2 MiB.
+		c.write(1 << 10)
+		behind := (c.leader() + 1) % 3
+		c.awaitCatchUp(behind)
+		c.stopFollower(behind)
+		before := c.sent.Load()
+		c.writeToSnapshot()
+		c.Start(behind)
+		c.awaitCatchUp(behind)
+		if got := c.sent.Load() - before; got != 0 {
+			t.Errorf("a follower within the log tail received %d snapshots, want 0", got)
+		}
 
-	// The follower misses 5 MiB, which does not fit.
-	c.Stop(behind)
-	before = c.sent.Load()
-	c.write(5 << 10)
-	c.eventually("the leader compacts its log", func(context.Context) bool {
-		return c.gauge(c.leader(), "leasenode_log_data_bytes") < 4<<20
+		// The follower misses 5 MiB, which does not fit.
+		c.stopFollower(behind)
+		before = c.sent.Load()
+		c.write(5 << 10)
+		c.eventually("the leader compacts its log", func(context.Context) bool {
+			return c.gauge(c.leader(), "leasenode_log_data_bytes") < 4<<20
+		})
+		c.Start(behind)
+		c.awaitCatchUp(behind)
+		if got := c.sent.Load() - before; got == 0 {
+			t.Error("a follower 5 MiB behind received no snapshot: the log was not compacted")
+		}
 	})
-	c.Start(behind)
-	c.awaitCatchUp(behind)
-	if got := c.sent.Load() - before; got == 0 {
-		t.Error("a follower 5 MiB behind received no snapshot: the log was not compacted")
-	}
 }
 
 // Compaction deletes the log entry that lists the members. After all nodes restart, they must still know the members,
 // and be able to change them.
 func TestMembershipSurvivesLogCompaction(t *testing.T) {
-	// Not parallel: the load would starve other clusters into elections.
-	c := startLogCluster(t, 1)
-	c.write(3 << 10)
-	for i, p := range c.Peers {
-		c.eventually(p.ID+" compacts its log", func(context.Context) bool {
-			return c.gauge(i, "leasenode_log_entries") < c.gauge(i, "leasenode_applied_index")
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := startLogCluster(t, 1)
+		c.write(3 << 10)
+		for i, p := range c.Peers {
+			c.eventually(p.ID+" compacts its log", func(context.Context) bool {
+				return c.gauge(i, "leasenode_log_entries") < c.gauge(i, "leasenode_applied_index")
+			})
+		}
+		for i := range c.Peers { // not in the loop above, where a lagging node still needs a leader
+			c.Stop(i)
+		}
+		c.startAll()
+		follower := (c.leader() + 1) % 3
+		c.changeMember(c.dial(), lease.MemberDemote, c.Peers[follower].ID)
+		c.eventually("the follower is a learner", func(ctx context.Context) bool {
+			status, err := c.dial().Status(ctx)
+			return err == nil && len(status.Members) == 3 && status.Members[follower].Role == "learner"
 		})
-	}
-	for i := range c.Peers { // not in the loop above, where a lagging node still needs a leader
-		c.Stop(i)
-	}
-	c.startAll()
-	follower := (c.leader() + 1) % 3
-	c.changeMember(c.dial(), lease.MemberDemote, c.Peers[follower].ID)
-	c.eventually("the follower is a learner", func(ctx context.Context) bool {
-		status, err := c.dial().Status(ctx)
-		return err == nil && len(status.Members) == 3 && status.Members[follower].Role == "learner"
 	})
 }
 
@@ -234,28 +245,30 @@ func TestMembershipSurvivesLogCompaction(t *testing.T) {
 // restart.
 func TestDeletedSnapshotIsTakenAgain(t *testing.T) {
 	t.Parallel()
-	c := &logCluster{cluster: newCluster(t, 1)}
-	c.telemetry = observe(c.cluster, nil)
-	observed := c.configure
-	var snapshots string // the directory
-	c.configure = func(cfg *node.Config, deps *node.Deps) {
-		observed(cfg, deps)
-		cfg.SnapshotMiB = 1
-		deps.Tuning.TrailingBytes = 1
-		deps.Tuning.SnapshotInterval = 50 * time.Millisecond
-		snapshots = filepath.Join(cfg.DataDir, "snapshots")
-	}
-	c.startAll()
-	c.writeToSnapshot()
-	require.NoError(t, os.RemoveAll(snapshots))
-	c.eventually("another snapshot is taken", func(context.Context) bool {
-		_, err := os.Stat(snapshots)
-		return err == nil && c.gauge(0, "leasenode_snapshot_bytes") > 0
+	synctest.Test(t, func(t *testing.T) {
+		c := &logCluster{cluster: newCluster(t, 1)}
+		c.telemetry = observe(c.cluster, nil)
+		observed := c.configure
+		var snapshots string // the directory
+		c.configure = func(cfg *node.Config, deps *node.Deps) {
+			observed(cfg, deps)
+			cfg.SnapshotMiB = 1
+			deps.Tuning.TrailingBytes = 1
+			deps.Tuning.SnapshotInterval = 50 * time.Millisecond
+			snapshots = filepath.Join(cfg.DataDir, "snapshots")
+		}
+		c.startAll()
+		c.writeToSnapshot()
+		require.NoError(t, os.RemoveAll(snapshots))
+		c.eventually("another snapshot is taken", func(context.Context) bool {
+			_, err := os.Stat(snapshots)
+			return err == nil && c.gauge(0, "leasenode_snapshot_bytes") > 0
+		})
+		c.Stop(0)
+		c.Start(0)
+		got, err := c.dial().Get(c.within(time.Minute), lease.GetRequest{Key: "key-0"})
+		if err != nil || got.Record.Epoch == 0 {
+			t.Errorf("Get() after the restart = epoch %d, %v, want a granted key", got.Record.Epoch, err)
+		}
 	})
-	c.Stop(0)
-	c.Start(0)
-	got, err := c.dial().Get(c.within(time.Minute), lease.GetRequest{Key: "key-0"})
-	if err != nil || got.Record.Epoch == 0 {
-		t.Errorf("Get() after the restart = epoch %d, %v, want a granted key", got.Record.Epoch, err)
-	}
 }

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
@@ -19,47 +20,49 @@ import (
 // Every registered metric is in docs/reference/metrics.md, and every documented metric is registered.
 func TestMetricsMatchDocumentation(t *testing.T) {
 	t.Parallel()
-	c := secureCluster(t, newAuthority(t), 3)
-	registries := make([]*prometheus.Registry, 3)
-	secure := c.configure
-	c.configure = func(cfg *node.Config, deps *node.Deps) {
-		secure(cfg, deps)
-		registries[slices.IndexFunc(c.Peers, func(p node.Peer) bool { return p.ID == cfg.ID })] = deps.Registry
-	}
-	c.startAll()
-	registered := map[string]bool{}
-	for _, registry := range registries {
-		for name := range registeredNames(registry) {
-			registered[name] = true
+	synctest.Test(t, func(t *testing.T) {
+		c := secureCluster(t, newAuthority(t), 3)
+		registries := make([]*prometheus.Registry, 3)
+		secure := c.configure
+		c.configure = func(cfg *node.Config, deps *node.Deps) {
+			secure(cfg, deps)
+			registries[slices.IndexFunc(c.Peers, func(p node.Peer) bool { return p.ID == cfg.ID })] = deps.Registry
 		}
-	}
-	if len(registered) == 0 {
-		t.Fatal("the nodes have no metrics")
-	}
-	documented := metricsIn(t, "reference/metrics.md")
-	for _, name := range slices.Sorted(maps.Keys(registered)) {
-		if !documented[name] {
-			t.Errorf("%s is missing from docs/reference/metrics.md", name)
-		}
-	}
-	documents, err := fs.Glob(os.DirFS("../../../docs"), "*/*.md")
-	if err != nil || len(documents) == 0 {
-		t.Fatalf("no documents found: %v", err)
-	}
-	ofHolder := regexp.MustCompile(`^leasenode_(holder|replica)_`) // package holdermetrics tests that list
-	for _, path := range documents {
-		for _, name := range slices.Sorted(maps.Keys(metricsIn(t, path))) {
-			// A histogram's series have suffixes.
-			base := regexp.MustCompile(`_(bucket|count|sum)$`).ReplaceAllString(name, "")
-			isOther := name == "leasenode_guard" || name == "leasenode_check" // a table and a function of sqlguard
-			isOther = isOther || name == "leasenode_alarms"                   // a tenant's table
-			isOther = isOther || strings.HasPrefix(name, "leasenode_proxy_")  // see TestProxyMetricsMatchDocumentation
-			isOther = isOther || (documented[name] && ofHolder.MatchString(name))
-			if !registered[name] && !registered[base] && !isOther {
-				t.Errorf("%s in docs/%s is not a registered metric", name, path)
+		c.startAll()
+		registered := map[string]bool{}
+		for _, registry := range registries {
+			for name := range registeredNames(registry) {
+				registered[name] = true
 			}
 		}
-	}
+		if len(registered) == 0 {
+			t.Fatal("the nodes have no metrics")
+		}
+		documented := metricsIn(t, "reference/metrics.md")
+		for _, name := range slices.Sorted(maps.Keys(registered)) {
+			if !documented[name] {
+				t.Errorf("%s is missing from docs/reference/metrics.md", name)
+			}
+		}
+		documents, err := fs.Glob(os.DirFS("../../../docs"), "*/*.md")
+		if err != nil || len(documents) == 0 {
+			t.Fatalf("no documents found: %v", err)
+		}
+		ofHolder := regexp.MustCompile(`^leasenode_(holder|replica)_`) // package holdermetrics tests that list
+		for _, path := range documents {
+			for _, name := range slices.Sorted(maps.Keys(metricsIn(t, path))) {
+				// A histogram's series have suffixes.
+				base := regexp.MustCompile(`_(bucket|count|sum)$`).ReplaceAllString(name, "")
+				isOther := name == "leasenode_guard" || name == "leasenode_check" // a table and a function of sqlguard
+				isOther = isOther || name == "leasenode_alarms"                   // a tenant's table
+				isOther = isOther || strings.HasPrefix(name, "leasenode_proxy_")  // see TestProxyMetricsMatchDocumentation
+				isOther = isOther || (documented[name] && ofHolder.MatchString(name))
+				if !registered[name] && !registered[base] && !isOther {
+					t.Errorf("%s in docs/%s is not a registered metric", name, path)
+				}
+			}
+		}
+	})
 }
 
 // registeredNames returns the names of all registered metrics, including empty vectors.

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -25,7 +26,8 @@ import (
 type httpCredentials struct{ name, token string }
 
 // httpGet returns the status and the body of a GET request.
-func (a authority) httpGet(v httpCredentials, url string) (int, string) {
+func (p *metricsPort) httpGet(v httpCredentials, url string) (int, string) {
+	a := p.authority
 	a.t.Helper()
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(read(a.t, filepath.Join(a.dir, certs.CAFile)))
@@ -36,7 +38,7 @@ func (a authority) httpGet(v httpCredentials, url string) (int, string) {
 		require.NoError(a.t, err)
 		config.Certificates = []tls.Certificate{certificate}
 	}
-	transport := &http.Transport{TLSClientConfig: config}
+	transport := p.cluster.transport(config)
 	defer transport.CloseIdleConnections()
 	request, err := http.NewRequestWithContext(a.t.Context(), http.MethodGet, url, nil)
 	require.NoError(a.t, err)
@@ -68,43 +70,45 @@ tokens:
 // then with neither. The health checks never need credentials.
 func TestMetricsPortEnforcesPermissions(t *testing.T) {
 	t.Parallel()
-	a := newAuthority(t)
-	c := secureCluster(t, a, 1)
-	withTLS := c.configure
-	port := &metricsPort{t: t, cluster: c, authority: a, addr: c.Reserve()}
-	policyPath := filepath.Join(t.TempDir(), "policy.yaml")
-	issuer := issuertest.Start(t)
-	tokenHash := sha256.Sum256([]byte("secret"))
-	write(t, policyPath, []byte(issuer.Policy+policy+fmt.Sprintf(prometheusPolicy, tokenHash)))
+	synctest.Test(t, func(t *testing.T) {
+		a := newAuthority(t)
+		c := secureCluster(t, a, 1)
+		withTLS := c.configure
+		port := &metricsPort{t: t, cluster: c, authority: a, addr: c.Reserve()}
+		policyPath := filepath.Join(t.TempDir(), "policy.yaml")
+		issuer := issuertest.StartOn(t, c.Network().Listen)
+		tokenHash := sha256.Sum256([]byte("secret"))
+		write(t, policyPath, []byte(issuer.Policy+policy+fmt.Sprintf(prometheusPolicy, tokenHash)))
 
-	port.restart("https", func(cfg *node.Config, deps *node.Deps) {
-		withTLS(cfg, deps)
-		cfg.Policy = policyPath
-	})
-	port.checkStaticTokens()
-	port.checkJWTs(issuer)
-	port.checkCertificates()
-	port.checkRejectionsGiveReasons()
+		port.restart("https", func(cfg *node.Config, deps *node.Deps) {
+			withTLS(cfg, deps)
+			cfg.Policy = policyPath
+		})
+		port.checkStaticTokens()
+		port.checkJWTs(issuer)
+		port.checkCertificates()
+		port.checkRejectionsGiveReasons()
 
-	// Without a policy, any trusted certificate gives access.
-	port.restart("https", withTLS)
-	port.expect(httpCredentials{}, statusByPage{
-		metricsPagePath: http.StatusUnauthorized,
-		profilePagePath: http.StatusUnauthorized,
-	})
-	port.expect(httpCredentials{name: "reader"}, statusByPage{
-		metricsPagePath: http.StatusOK,
-		profilePagePath: http.StatusOK,
-	})
+		// Without a policy, any trusted certificate gives access.
+		port.restart("https", withTLS)
+		port.expect(httpCredentials{}, statusByPage{
+			metricsPagePath: http.StatusUnauthorized,
+			profilePagePath: http.StatusUnauthorized,
+		})
+		port.expect(httpCredentials{name: "reader"}, statusByPage{
+			metricsPagePath: http.StatusOK,
+			profilePagePath: http.StatusOK,
+		})
 
-	// Without TLS, everyone has access.
-	withoutTLS := func(*node.Config, *node.Deps) {}
-	c.options = nil // the cluster's own clients must stop using TLS too
-	port.restart("http", withoutTLS)
-	for _, page := range []string{metricsPagePath, profilePagePath, "/readyz"} {
-		code, _ := port.get(httpCredentials{}, page)
-		assert.Equal(t, http.StatusOK, code, "GET %s on a node without TLS", page)
-	}
+		// Without TLS, everyone has access.
+		withoutTLS := func(*node.Config, *node.Deps) {}
+		c.options = nil // the cluster's own clients must stop using TLS too
+		port.restart("http", withoutTLS)
+		for _, page := range []string{metricsPagePath, profilePagePath, "/readyz"} {
+			code, _ := port.get(httpCredentials{}, page)
+			assert.Equal(t, http.StatusOK, code, "GET %s on a node without TLS", page)
+		}
+	})
 }
 
 // metricsPort is the metrics port of a cluster's only node.
@@ -175,7 +179,7 @@ func (p *metricsPort) checkRejectionsGiveReasons() {
 	assert.Contains(p.t, text, `"reader"`, "the identity")
 	assert.Contains(p.t, text, "metrics", "the missing permission")
 
-	code, text := p.authority.httpGet(httpCredentials{}, "http://"+p.addr+metricsPagePath)
+	code, text := p.httpGet(httpCredentials{}, "http://"+p.addr+metricsPagePath)
 	assert.Equal(p.t, http.StatusBadRequest, code, "GET without TLS")
 	assert.Contains(p.t, text, "HTTPS")
 }
@@ -197,7 +201,7 @@ func (p *metricsPort) restart(scheme string, configure func(*node.Config, *node.
 
 func (p *metricsPort) get(creds httpCredentials, page string) (code int, body string) {
 	p.t.Helper()
-	return p.authority.httpGet(creds, p.scheme+"://"+p.addr+page)
+	return p.httpGet(creds, p.scheme+"://"+p.addr+page)
 }
 
 type statusByPage map[string]int

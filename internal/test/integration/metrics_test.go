@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -96,58 +97,60 @@ func (o *telemetry) requests(id string) string {
 // canceled or successful, and no node may count an error of its own.
 func TestMetricsDoNotCountDisconnectsAsErrors(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	o := observe(c, nil)
-	c.startAll()
-	leader := c.leader()
-	_, err := c.dialOnly(leader).Acquire(c.within(time.Minute), lease.AcquireRequest{
-		Key:   "k",
-		Owner: "first",
-		TTL:   time.Hour,
-	})
-	require.NoError(t, err)
-	// Each run function starts a request, and calls disconnect when the client is to go away. It passes stop, which
-	// cancels that request. The key "k" is held, so an acquire has to wait.
-	cases := map[string]struct {
-		method string
-		run    func(c *cluster, client *client.Client, disconnect func(stop context.CancelFunc))
-		closes bool // close the client instead of canceling the request
-	}{
-		"close after a streamed call": {method: "CallStreamService/Stream", run: disconnectAfterCall, closes: true},
-		"close during a watch":        {method: "LeaseService/Watch", run: disconnectDuringWatch, closes: true},
-		"cancel a watch":              {method: "LeaseService/Watch", run: disconnectDuringWatch},
-		"close during a wait":         {method: "LeaseService/Acquire", run: disconnectDuringWait, closes: true},
-		"cancel a wait":               {method: "LeaseService/Acquire", run: disconnectDuringWait},
-	}
-	for name, i := range map[string]int{"leader": leader, "follower": (leader + 1) % 3} {
-		id := c.Peers[i].ID
-		ended := func(method string) float64 {
-			m := o.gather(t, id)
-			const requests = "leasenode_requests_total"
-			return m.count(requests, method, "Canceled") + m.count(requests, method, "OK")
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3)
+		o := observe(c, nil)
+		c.startAll()
+		leader := c.leader()
+		_, err := c.dialOnly(leader).Acquire(c.within(time.Minute), lease.AcquireRequest{
+			Key:   "k",
+			Owner: "first",
+			TTL:   time.Hour,
+		})
+		require.NoError(t, err)
+		// Each run function starts a request, and calls disconnect when the client is to go away. It passes stop, which
+		// cancels that request. The key "k" is held, so an acquire has to wait.
+		cases := map[string]struct {
+			method string
+			run    func(c *cluster, client *client.Client, disconnect func(stop context.CancelFunc))
+			closes bool // close the client instead of canceling the request
+		}{
+			"close after a streamed call": {method: "CallStreamService/Stream", run: disconnectAfterCall, closes: true},
+			"close during a watch":        {method: "LeaseService/Watch", run: disconnectDuringWatch, closes: true},
+			"cancel a watch":              {method: "LeaseService/Watch", run: disconnectDuringWatch},
+			"close during a wait":         {method: "LeaseService/Acquire", run: disconnectDuringWait, closes: true},
+			"cancel a wait":               {method: "LeaseService/Acquire", run: disconnectDuringWait},
 		}
-		for what, tc := range cases {
-			// Count from the disconnect: an earlier attempt may have timed out on a busy node.
-			var endedBefore, errorsBefore float64
-			client := c.dialOnly(i)
-			tc.run(c, client, func(stop context.CancelFunc) {
-				endedBefore, errorsBefore = ended(tc.method), o.serverErrors(c)
-				if tc.closes {
-					_ = client.Close()
-				} else {
-					stop()
+		for name, i := range map[string]int{"leader": leader, "follower": (leader + 1) % 3} {
+			id := c.Peers[i].ID
+			ended := func(method string) float64 {
+				m := o.gather(t, id)
+				const requests = "leasenode_requests_total"
+				return m.count(requests, method, "Canceled") + m.count(requests, method, "OK")
+			}
+			for what, tc := range cases {
+				// Count from the disconnect: an earlier attempt may have timed out on a busy node.
+				var endedBefore, errorsBefore float64
+				client := c.dialOnly(i)
+				tc.run(c, client, func(stop context.CancelFunc) {
+					endedBefore, errorsBefore = ended(tc.method), o.serverErrors(c)
+					if tc.closes {
+						_ = client.Close()
+					} else {
+						stop()
+					}
+				})
+				c.eventually(what+" on the "+name+" is counted", func(context.Context) bool {
+					return ended(tc.method) > endedBefore
+				})
+				o.awaitIdle(c)
+				if n := o.serverErrors(c) - errorsBefore; n != 0 {
+					t.Errorf("%s on the %s: %v server errors, want 0:\n%s\n%s\n%s",
+						what, name, n, o.requests("n1"), o.requests("n2"), o.requests("n3"))
 				}
-			})
-			c.eventually(what+" on the "+name+" is counted", func(context.Context) bool {
-				return ended(tc.method) > endedBefore
-			})
-			o.awaitIdle(c)
-			if n := o.serverErrors(c) - errorsBefore; n != 0 {
-				t.Errorf("%s on the %s: %v server errors, want 0:\n%s\n%s\n%s",
-					what, name, n, o.requests("n1"), o.requests("n2"), o.requests("n3"))
 			}
 		}
-	}
+	})
 }
 
 // awaitIdle waits until no node has watchers or waiters.
@@ -225,97 +228,101 @@ func disconnectDuringWait(c *cluster, client *client.Client, disconnect func(sto
 // Requests that a stopping node ends count as unavailable, not as canceled or as internal errors.
 func TestMetricsClassifyGracefulShutdown(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	o := observe(c, nil)
-	c.startAll()
-	leader := c.leader()
-	id := c.Peers[leader].ID
-	client := c.dialOnly(leader)
-	_, err := client.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "first", TTL: time.Hour})
-	require.NoError(t, err)
-	ctx, stop := context.WithCancel(c.within(time.Minute))
-	defer stop()
-	ended := make(chan error, 2)
-	begun := make(chan struct{}, 1)
-	go func() { ended <- watch(ctx, client, begun) }()
-	go func() {
-		_, err := client.Acquire(ctx, lease.AcquireRequest{
-			Key:   "k",
-			Owner: "waits",
-			TTL:   40 * time.Second,
-			Wait:  time.Minute,
-		})
-		ended <- err
-	}()
-	<-begun
-	c.eventually("the waiter is queued", func(context.Context) bool { return o.count(t, id, "leasenode_waiters") == 1 })
-	before := o.gather(t, id) // an attempt may have timed out on a busy node
-	c.Stop(leader)
-	requests := func(method, code string) float64 {
-		const name = "leasenode_requests_total"
-		return o.count(t, id, name, method, code) - before.count(name, method, code)
-	}
-	for _, method := range []string{"LeaseService/Watch", "LeaseService/Acquire", "CallStreamService/Stream"} {
-		if n := requests(method, "Canceled"); n != 0 {
-			t.Errorf("%v requests to %s count as canceled, want 0:\n%s", n, method, o.requests(id))
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3)
+		o := observe(c, nil)
+		c.startAll()
+		leader := c.leader()
+		id := c.Peers[leader].ID
+		client := c.dialOnly(leader)
+		_, err := client.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "first", TTL: time.Hour})
+		require.NoError(t, err)
+		ctx, stop := context.WithCancel(c.within(time.Minute))
+		defer stop()
+		ended := make(chan error, 2)
+		begun := make(chan struct{}, 1)
+		go func() { ended <- watch(ctx, client, begun) }()
+		go func() {
+			_, err := client.Acquire(ctx, lease.AcquireRequest{
+				Key:   "k",
+				Owner: "waits",
+				TTL:   40 * time.Second,
+				Wait:  time.Minute,
+			})
+			ended <- err
+		}()
+		<-begun
+		c.eventually("the waiter is queued", func(context.Context) bool { return o.count(t, id, "leasenode_waiters") == 1 })
+		before := o.gather(t, id) // an attempt may have timed out on a busy node
+		c.Stop(leader)
+		requests := func(method, code string) float64 {
+			const name = "leasenode_requests_total"
+			return o.count(t, id, name, method, code) - before.count(name, method, code)
 		}
-		if n := o.count(t, id, "leasenode_requests_total", method, "Internal"); n != 0 {
-			t.Errorf("%v requests to %s count as internal errors, want 0", n, method)
+		for _, method := range []string{"LeaseService/Watch", "LeaseService/Acquire", "CallStreamService/Stream"} {
+			if n := requests(method, "Canceled"); n != 0 {
+				t.Errorf("%v requests to %s count as canceled, want 0:\n%s", n, method, o.requests(id))
+			}
+			if n := o.count(t, id, "leasenode_requests_total", method, "Internal"); n != 0 {
+				t.Errorf("%v requests to %s count as internal errors, want 0", n, method)
+			}
 		}
-	}
-	if n := requests("LeaseService/Watch", "UNAVAILABLE"); n != 1 {
-		t.Errorf("%v watches count as unavailable, want 1:\n%s", n, o.requests(id))
-	}
-	if n := o.count(t, id, "leasenode_entries_total", "unknown"); n != 0 {
-		t.Errorf("%v entries have an unknown outcome, want 0", n)
-	}
-	stop()
-	for range cap(ended) {
-		err := <-ended
-		endedByShutdown := errors.Is(err, lease.ErrUnavailable) || errors.Is(err, lease.ErrOutcomeUnknown)
-		if !endedByShutdown && !errors.Is(err, context.Canceled) {
-			t.Errorf("the request returned %v, want canceled, unavailable or outcome unknown", err)
+		if n := requests("LeaseService/Watch", "UNAVAILABLE"); n != 1 {
+			t.Errorf("%v watches count as unavailable, want 1:\n%s", n, o.requests(id))
 		}
-	}
+		if n := o.count(t, id, "leasenode_entries_total", "unknown"); n != 0 {
+			t.Errorf("%v entries have an unknown outcome, want 0", n)
+		}
+		stop()
+		for range cap(ended) {
+			err := <-ended
+			endedByShutdown := errors.Is(err, lease.ErrUnavailable) || errors.Is(err, lease.ErrOutcomeUnknown)
+			if !endedByShutdown && !errors.Is(err, context.Canceled) {
+				t.Errorf("the request returned %v, want canceled, unavailable or outcome unknown", err)
+			}
+		}
+	})
 }
 
 // The metrics must be correct before the bootstrap, with a quorum, and after losing it.
 func TestMetricsReportLeaderAndMembers(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 3)
-	o := observe(c, nil)
-	// The cluster cannot form without n3, which starts only when last is closed.
-	last := make(chan struct{})
-	var started sync.WaitGroup
-	started.Go(func() { c.Start(0) })
-	started.Go(func() { c.Start(1) })
-	started.Go(func() {
-		<-last
-		c.Start(2)
-	})
-	// A missing metric would count as 0, so metricEquals also checks that it exists.
-	metricEquals := func(i int, name string, value float64) bool {
-		o.mu.Lock()
-		began := o.registries[c.Peers[i].ID] != nil
-		o.mu.Unlock()
-		return began && strings.Contains(o.metrics(c.Peers[i].ID), name+" ") && o.count(t, c.Peers[i].ID, name) == value
-	}
-	c.eventually("n1 waits for n3", func(context.Context) bool {
-		return metricEquals(0, "leasenode_has_leader", 0) && metricEquals(0, "leasenode_members", 3)
-	})
-	close(last)
-	started.Wait()
-	c.acquire("k")
-	for i, p := range c.Peers {
-		c.eventually(p.ID+" serves", func(context.Context) bool {
-			return metricEquals(i, "leasenode_has_leader", 1) && metricEquals(i, "leasenode_members", 3) &&
-				metricEquals(i, "leasenode_leases_held", 1)
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3)
+		o := observe(c, nil)
+		// The cluster cannot form without n3, which starts only when last is closed.
+		last := make(chan struct{})
+		var started sync.WaitGroup
+		started.Go(func() { c.Start(0) })
+		started.Go(func() { c.Start(1) })
+		started.Go(func() {
+			<-last
+			c.Start(2)
 		})
-	}
-	c.Stop(1)
-	c.Stop(2)
-	c.eventually("n1 reports no leader", func(context.Context) bool {
-		return metricEquals(0, "leasenode_has_leader", 0)
+		// A missing metric would count as 0, so metricEquals also checks that it exists.
+		metricEquals := func(i int, name string, value float64) bool {
+			o.mu.Lock()
+			began := o.registries[c.Peers[i].ID] != nil
+			o.mu.Unlock()
+			return began && strings.Contains(o.metrics(c.Peers[i].ID), name+" ") && o.count(t, c.Peers[i].ID, name) == value
+		}
+		c.eventually("n1 waits for n3", func(context.Context) bool {
+			return metricEquals(0, "leasenode_has_leader", 0) && metricEquals(0, "leasenode_members", 3)
+		})
+		close(last)
+		started.Wait()
+		c.acquire("k")
+		for i, p := range c.Peers {
+			c.eventually(p.ID+" serves", func(context.Context) bool {
+				return metricEquals(i, "leasenode_has_leader", 1) && metricEquals(i, "leasenode_members", 3) &&
+					metricEquals(i, "leasenode_leases_held", 1)
+			})
+		}
+		c.Stop(1)
+		c.Stop(2)
+		c.eventually("n1 reports no leader", func(context.Context) bool {
+			return metricEquals(0, "leasenode_has_leader", 0)
+		})
 	})
 }
 

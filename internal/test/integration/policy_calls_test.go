@@ -300,7 +300,7 @@ func (c *policyCluster) httpStore(identity string, i int) webStore {
 // httpStoreWith is httpStore for any certificate.
 func (c *policyCluster) httpStoreWith(files tlsfiles.Files, i int) webStore {
 	c.t.Helper()
-	transport := &http.Transport{TLSClientConfig: clientTLS(c.t, files), ForceAttemptHTTP2: true}
-	c.t.Cleanup(transport.CloseIdleConnections)
+	transport := c.transport(clientTLS(c.t, files))
+	transport.ForceAttemptHTTP2 = true
 	return webStore{"https://" + c.APIs[i], &http.Client{Transport: transport}}
 }

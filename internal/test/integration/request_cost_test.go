@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -18,6 +19,7 @@ import (
 	"golang.org/x/net/http2"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -25,6 +27,7 @@ import (
 // whole process, so it must not be parallel. Background work and small batches can only raise the count, so the best of
 // five rounds is used.
 func TestAcquireAllocationsAreBounded(t *testing.T) {
+	testsize.Full(t, "counts allocations, which depend on the size of batches and so on speed")
 	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
 		t.Skip("the race detector changes escape analysis and drops pooled objects")
 	}
@@ -35,7 +38,8 @@ func TestAcquireAllocationsAreBounded(t *testing.T) {
 		callers, callsEach = 512, 4
 	)
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // the size of batches depends on it
-	c := startCluster(t, 3)
+	c := newRealCluster(t, 3)
+	c.startAll()
 	cl := c.dialOnly(c.leader())
 	ctx := c.within(5 * time.Minute)
 	best := math.Inf(1)
@@ -80,27 +84,29 @@ func (c *recordingConn) Read(b []byte) (int, error) {
 // of either side would show there, directly or as an acknowledgment. Unlike a keepalive, such a ping has a payload.
 func TestCallsCauseNoWindowPings(t *testing.T) {
 	t.Parallel()
-	const calls = 5
-	c := startCluster(t, 1)
-	raw, err := net.Dial("tcp", c.APIs[0])
-	require.NoError(t, err)
-	conn := &recordingConn{Conn: raw}
-	cl := c.Client(nil, client.WithFixedEndpoints(), client.WithDialer(func(context.Context, string) (net.Conn, error) { return conn, nil }))
-	for range calls {
-		_, err := cl.Get(c.within(time.Minute), lease.GetRequest{Key: "k"})
+	synctest.Test(t, func(t *testing.T) {
+		const calls = 5
+		c := startCluster(t, 1)
+		raw, err := c.Network().Dial(t.Context(), c.APIs[0])
 		require.NoError(t, err)
-	}
-	conn.mu.Lock()
-	defer conn.mu.Unlock()
-	frames := http2.NewFramer(nil, &conn.received)
-	for replies := 0; replies < calls; {
-		frame, err := frames.ReadFrame()
-		require.NoError(t, err)
-		switch f := frame.(type) {
-		case *http2.DataFrame:
-			replies++
-		case *http2.PingFrame:
-			require.Zero(t, f.Data, "payload of %v", f)
+		conn := &recordingConn{Conn: raw}
+		cl := c.Client(nil, client.WithFixedEndpoints(), client.WithDialer(func(context.Context, string) (net.Conn, error) { return conn, nil }))
+		for range calls {
+			_, err := cl.Get(c.within(time.Minute), lease.GetRequest{Key: "k"})
+			require.NoError(t, err)
 		}
-	}
+		conn.mu.Lock()
+		defer conn.mu.Unlock()
+		frames := http2.NewFramer(nil, &conn.received)
+		for replies := 0; replies < calls; {
+			frame, err := frames.ReadFrame()
+			require.NoError(t, err)
+			switch f := frame.(type) {
+			case *http2.DataFrame:
+				replies++
+			case *http2.PingFrame:
+				require.Zero(t, f.Data, "payload of %v", f)
+			}
+		}
+	})
 }

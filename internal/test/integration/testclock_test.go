@@ -5,6 +5,7 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -68,21 +69,23 @@ func TestJoinRejectsTestClockMismatch(t *testing.T) {
 	for _, withTestClock := range []string{"n1", "n2"} {
 		t.Run(withTestClock, func(t *testing.T) {
 			t.Parallel()
-			c := newCluster(t, 2)
-			c.InitialMembers = 1
-			joining, cancel := context.WithTimeout(t.Context(), time.Minute)
-			defer cancel()
-			c.configure = func(cfg *node.Config, deps *node.Deps) {
-				deps.TestClock = cfg.ID == withTestClock
-				deps.Logger = hclog.New(&hclog.LoggerOptions{Output: cancelOn{"only one of the two nodes has a test clock", cancel}})
-			}
-			c.Start(0)
-			if _, err := c.Open(joining, 1); !errors.Is(err, context.Canceled) {
-				t.Errorf("no rejection was logged: %v", err)
-			}
-			if status, err := c.dial(0).Status(c.within(time.Minute)); err != nil || len(status.Pending) > 0 {
-				t.Errorf("pending nodes = %v, %v, want none", status.Pending, err)
-			}
+			synctest.Test(t, func(t *testing.T) {
+				c := newCluster(t, 2)
+				c.InitialMembers = 1
+				joining, cancel := context.WithTimeout(t.Context(), time.Minute)
+				defer cancel()
+				c.configure = func(cfg *node.Config, deps *node.Deps) {
+					deps.TestClock = cfg.ID == withTestClock
+					deps.Logger = hclog.New(&hclog.LoggerOptions{Output: cancelOn{"only one of the two nodes has a test clock", cancel}})
+				}
+				c.Start(0)
+				if _, err := c.Open(joining, 1); !errors.Is(err, context.Canceled) {
+					t.Errorf("no rejection was logged: %v", err)
+				}
+				if status, err := c.dial(0).Status(c.within(time.Minute)); err != nil || len(status.Pending) > 0 {
+					t.Errorf("pending nodes = %v, %v, want none", status.Pending, err)
+				}
+			})
 		})
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -27,7 +28,6 @@ import (
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/internal/rpc/callstream"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
-	"github.com/leasenode/leasenode/internal/test/nodetest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
 )
@@ -85,137 +85,147 @@ func secureCluster(t testing.TB, a authority, nodes int) *cluster {
 
 func TestTLSRequiresTrustedCertificate(t *testing.T) {
 	t.Parallel()
-	a := newAuthority(t)
-	otherCA := newAuthority(t)
-	c := secureCluster(t, a, 3)
-	c.startAll()
-	c.acquire("k")
-	foreign := otherCA.files("client")
-	mixed := tlsfiles.Files{Cert: foreign.Cert, Key: foreign.Key, CA: filepath.Join(a.dir, certs.CAFile)}
-	for name, options := range map[string][]client.Option{
-		"no TLS":                       nil,
-		"untrusted client certificate": {client.WithTLS(client.TLSFiles(mixed))},
-		"untrusted server certificate": {client.WithTLS(client.TLSFiles(foreign))},
-	} {
-		untrusted, err := nodetest.Dial(c.APIs, options...)
-		require.NoError(t, err)
-		_, err = untrusted.Get(c.within(time.Second), lease.GetRequest{Key: "k"})
-		if !errors.Is(err, lease.ErrUnavailable) {
-			t.Errorf("%s: Get() = %v, want unavailable", name, err)
+	synctest.Test(t, func(t *testing.T) {
+		a := newAuthority(t)
+		otherCA := newAuthority(t)
+		c := secureCluster(t, a, 3)
+		c.startAll()
+		c.acquire("k")
+		foreign := otherCA.files("client")
+		mixed := tlsfiles.Files{Cert: foreign.Cert, Key: foreign.Key, CA: filepath.Join(a.dir, certs.CAFile)}
+		for name, options := range map[string][]client.Option{
+			"no TLS":                       nil,
+			"untrusted client certificate": {client.WithTLS(client.TLSFiles(mixed))},
+			"untrusted server certificate": {client.WithTLS(client.TLSFiles(foreign))},
+		} {
+			untrusted, err := c.Dial(c.APIs, options...)
+			require.NoError(t, err)
+			_, err = untrusted.Get(c.within(time.Second), lease.GetRequest{Key: "k"})
+			if !errors.Is(err, lease.ErrUnavailable) {
+				t.Errorf("%s: Get() = %v, want unavailable", name, err)
+			}
+			_ = untrusted.Close()
 		}
-		_ = untrusted.Close()
-	}
-	_, err := nodetest.Dial(c.APIs, client.WithTLS(client.TLSFiles{Cert: foreign.Cert}))
-	if lease.CodeOf(err) != lease.CodeInvalid {
-		t.Errorf("Dial() without a private key = %v, want it rejected", err)
-	}
+		_, err := c.Dial(c.APIs, client.WithTLS(client.TLSFiles{Cert: foreign.Cert}))
+		if lease.CodeOf(err) != lease.CodeInvalid {
+			t.Errorf("Dial() without a private key = %v, want it rejected", err)
+		}
+	})
 }
 
 func TestPeerCertificateMustNameTheNode(t *testing.T) {
 	t.Parallel()
-	a := newAuthority(t)
-	c := secureCluster(t, a, 3)
-	c.startAll()
-	secured := c.configure
-	for name, change := range map[string]func(*node.Config){
-		"of another node": func(cfg *node.Config) { cfg.PeerTLS = a.files("n9", "127.0.0.1") },
-		"none":            func(cfg *node.Config) { cfg.PeerTLS = tlsfiles.Files{} },
-	} {
+	synctest.Test(t, func(t *testing.T) {
+		a := newAuthority(t)
+		c := secureCluster(t, a, 3)
+		c.startAll()
+		secured := c.configure
+		for name, change := range map[string]func(*node.Config){
+			"of another node": func(cfg *node.Config) { cfg.PeerTLS = a.files("n9", "127.0.0.1") },
+			"none":            func(cfg *node.Config) { cfg.PeerTLS = tlsfiles.Files{} },
+		} {
+			c.Stop(2)
+			c.configure = func(cfg *node.Config, deps *node.Deps) {
+				secured(cfg, deps)
+				change(cfg)
+			}
+			c.Start(2) // its data directory is still that of a member
+			c.eventually("the peers reject the node: certificate "+name, func(ctx context.Context) bool {
+				status, err := c.dial(0, 1).Status(ctx)
+				return err == nil && len(status.Members) == 3 && !status.Members[2].Healthy
+			})
+			_, err := c.dial(2).Get(c.within(2*time.Second), lease.GetRequest{Key: "k"})
+			if !errors.Is(err, lease.ErrUnavailable) {
+				t.Errorf("certificate %s: Get() = %v, want unavailable", name, err)
+			}
+		}
 		c.Stop(2)
-		c.configure = func(cfg *node.Config, deps *node.Deps) {
-			secured(cfg, deps)
-			change(cfg)
-		}
-		c.Start(2) // its data directory is still that of a member
-		c.eventually("the peers reject the node: certificate "+name, func(ctx context.Context) bool {
-			status, err := c.dial(0, 1).Status(ctx)
-			return err == nil && len(status.Members) == 3 && !status.Members[2].Healthy
-		})
-		_, err := c.dial(2).Get(c.within(2*time.Second), lease.GetRequest{Key: "k"})
-		if !errors.Is(err, lease.ErrUnavailable) {
-			t.Errorf("certificate %s: Get() = %v, want unavailable", name, err)
-		}
-	}
-	c.Stop(2)
-	c.configure = secured
-	c.Start(2)
-	c.acquire("after")
+		c.configure = secured
+		c.Start(2)
+		c.acquire("after")
+	})
 }
 
 // A cluster without TLS gets it in two rolling restarts: the first allows TLS between peers, and the second requires
 // it. The cluster must be healthy after each node's restart.
 func TestPeerTLSRollingMigration(t *testing.T) {
 	t.Parallel()
-	a := newAuthority(t)
-	c := startCluster(t, 3)
-	mode := node.PeerTLSAllow
-	c.configure = func(cfg *node.Config, _ *node.Deps) {
-		cfg.PeerTLS = a.files(cfg.ID, "127.0.0.1")
-		cfg.PeerTLSMode = mode
-	}
-	for round, m := range []node.PeerTLSMode{node.PeerTLSAllow, node.PeerTLSRequire} {
-		mode = m
-		for i := range c.Peers {
-			c.Stop(i)
-			c.Start(i)
-			c.eventually("all are healthy", func(ctx context.Context) bool {
-				status, err := c.dial().Status(ctx)
-				healthy := 0
-				for _, m := range status.Members {
-					if m.Healthy {
-						healthy++
-					}
-				}
-				return err == nil && healthy == 3
-			})
-			c.acquire(strings.Repeat("k", 1+3*round+i)) // a new key each time
+	synctest.Test(t, func(t *testing.T) {
+		a := newAuthority(t)
+		c := startCluster(t, 3)
+		mode := node.PeerTLSAllow
+		c.configure = func(cfg *node.Config, _ *node.Deps) {
+			cfg.PeerTLS = a.files(cfg.ID, "127.0.0.1")
+			cfg.PeerTLSMode = mode
 		}
-	}
+		for round, m := range []node.PeerTLSMode{node.PeerTLSAllow, node.PeerTLSRequire} {
+			mode = m
+			for i := range c.Peers {
+				c.Stop(i)
+				c.Start(i)
+				c.eventually("all are healthy", func(ctx context.Context) bool {
+					status, err := c.dial().Status(ctx)
+					healthy := 0
+					for _, m := range status.Members {
+						if m.Healthy {
+							healthy++
+						}
+					}
+					return err == nil && healthy == 3
+				})
+				c.acquire(strings.Repeat("k", 1+3*round+i)) // a new key each time
+			}
+		}
+	})
 }
 
 func TestCertificatesAreReloaded(t *testing.T) {
 	t.Parallel()
-	a := newAuthority(t)
-	next := newAuthority(t)
-	c := secureCluster(t, a, 1)
-	c.startAll()
-	nextClient, err := nodetest.Dial(c.APIs, client.WithTLS(client.TLSFiles(next.files("client", "127.0.0.1"))))
-	require.NoError(t, err)
-	defer nextClient.Close()
-	_, err = nextClient.Get(c.within(time.Second), lease.GetRequest{Key: "k"})
-	if !errors.Is(err, lease.ErrUnavailable) {
-		t.Fatalf("Get() before the new CA is trusted = %v, want unavailable", err)
-	}
-	// Trust both CAs, then switch the node to a certificate from the new one.
-	both := append(read(t, filepath.Join(a.dir, certs.CAFile)), read(t, filepath.Join(next.dir, certs.CAFile))...)
-	write(t, filepath.Join(a.dir, certs.CAFile), both)
-	files := next.files("n1", "127.0.0.1")
-	cert, key := certs.Paths(a.dir, "n1")
-	write(t, key, read(t, files.Key))
-	write(t, cert, read(t, files.Cert))
-	c.eventually("a client of the next CA is served", func(ctx context.Context) bool {
-		_, err := nextClient.Get(ctx, lease.GetRequest{Key: "k"})
-		return err == nil
+	synctest.Test(t, func(t *testing.T) {
+		a := newAuthority(t)
+		next := newAuthority(t)
+		c := secureCluster(t, a, 1)
+		c.startAll()
+		nextClient, err := c.Dial(c.APIs, client.WithTLS(client.TLSFiles(next.files("client", "127.0.0.1"))))
+		require.NoError(t, err)
+		defer nextClient.Close()
+		_, err = nextClient.Get(c.within(time.Second), lease.GetRequest{Key: "k"})
+		if !errors.Is(err, lease.ErrUnavailable) {
+			t.Fatalf("Get() before the new CA is trusted = %v, want unavailable", err)
+		}
+		// Trust both CAs, then switch the node to a certificate from the new one.
+		both := append(read(t, filepath.Join(a.dir, certs.CAFile)), read(t, filepath.Join(next.dir, certs.CAFile))...)
+		write(t, filepath.Join(a.dir, certs.CAFile), both)
+		files := next.files("n1", "127.0.0.1")
+		cert, key := certs.Paths(a.dir, "n1")
+		write(t, key, read(t, files.Key))
+		write(t, cert, read(t, files.Cert))
+		c.eventually("a client of the next CA is served", func(ctx context.Context) bool {
+			_, err := nextClient.Get(ctx, lease.GetRequest{Key: "k"})
+			return err == nil
+		})
+		if _, err := c.dial().Get(c.within(time.Minute), lease.GetRequest{Key: "k"}); err != nil {
+			t.Errorf("Get() with a certificate from the old CA: %v", err)
+		}
 	})
-	if _, err := c.dial().Get(c.within(time.Minute), lease.GetRequest{Key: "k"}); err != nil {
-		t.Errorf("Get() with a certificate from the old CA: %v", err)
-	}
 }
 
 func TestPeerCertificateThatWouldBeRejectedIsReportedAtStartup(t *testing.T) {
 	t.Parallel()
-	a := newAuthority(t)
-	c := secureCluster(t, a, 1)
-	secure := c.configure
-	o := observe(c, nil)
-	observed := c.configure
-	c.configure = func(cfg *node.Config, deps *node.Deps) {
-		secure(cfg, deps)
-		observed(cfg, deps)
-		cfg.PeerTLS.CA = newAuthority(t).files("n1", "127.0.0.1").CA
-	}
-	c.startAll()
-	require.Regexp(t, "will probably reject.*n1.pem.*intermediate", o.logs["n1"].String())
+	synctest.Test(t, func(t *testing.T) {
+		a := newAuthority(t)
+		c := secureCluster(t, a, 1)
+		secure := c.configure
+		o := observe(c, nil)
+		observed := c.configure
+		c.configure = func(cfg *node.Config, deps *node.Deps) {
+			secure(cfg, deps)
+			observed(cfg, deps)
+			cfg.PeerTLS.CA = newAuthority(t).files("n1", "127.0.0.1").CA
+		}
+		c.startAll()
+		require.Regexp(t, "will probably reject.*n1.pem.*intermediate", o.logs["n1"].String())
+	})
 }
 
 // Both ports get an unusable certificate. The node must keep the previous ones, and say so. But it cannot know
@@ -237,32 +247,34 @@ func TestCertificatesThatWouldBeRejectedAreNotReloaded(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			a := newAuthority(t)
-			c := secureCluster(t, a, 1)
-			secure := c.configure
-			o := observe(c, nil)
-			observed := c.configure
-			c.configure = func(cfg *node.Config, deps *node.Deps) {
-				secure(cfg, deps)
-				observed(cfg, deps)
-			}
-			c.startAll()
-			cert, key := certs.Paths(a.dir, "n1")
-			other := test.issue(a)
-			write(t, key, read(t, other.Key))
-			write(t, cert, read(t, other.Cert))
-			for config, cause := range test.causes {
-				c.eventually("the node rejects "+config, func(context.Context) bool {
-					failed := o.count(t, "n1", "leasenode_config_reload_failed", config) == 1
-					return failed && strings.Contains(o.logs["n1"].String(), cause)
-				})
-			}
-			if _, rejected := test.causes["tls_client"]; !rejected {
-				require.Zero(t, o.count(t, "n1", "leasenode_config_reload_failed", "tls_client"))
-				return
-			}
-			_, err := c.dial().Get(c.within(time.Minute), lease.GetRequest{Key: "k"})
-			require.NoError(t, err)
+			synctest.Test(t, func(t *testing.T) {
+				a := newAuthority(t)
+				c := secureCluster(t, a, 1)
+				secure := c.configure
+				o := observe(c, nil)
+				observed := c.configure
+				c.configure = func(cfg *node.Config, deps *node.Deps) {
+					secure(cfg, deps)
+					observed(cfg, deps)
+				}
+				c.startAll()
+				cert, key := certs.Paths(a.dir, "n1")
+				other := test.issue(a)
+				write(t, key, read(t, other.Key))
+				write(t, cert, read(t, other.Cert))
+				for config, cause := range test.causes {
+					c.eventually("the node rejects "+config, func(context.Context) bool {
+						failed := o.count(t, "n1", "leasenode_config_reload_failed", config) == 1
+						return failed && strings.Contains(o.logs["n1"].String(), cause)
+					})
+				}
+				if _, rejected := test.causes["tls_client"]; !rejected {
+					require.Zero(t, o.count(t, "n1", "leasenode_config_reload_failed", "tls_client"))
+					return
+				}
+				_, err := c.dial().Get(c.within(time.Minute), lease.GetRequest{Key: "k"})
+				require.NoError(t, err)
+			})
 		})
 	}
 }
@@ -283,94 +295,88 @@ func write(t testing.TB, path string, text []byte) {
 // One port serves HTTP/1.1, HTTP/2 and gRPC. An "offer" is the list of protocols in the client's TLS handshake (ALPN).
 func TestAPIPortServesEveryProtocolWithTLS(t *testing.T) {
 	t.Parallel()
-	a := newAuthority(t)
-	c := secureCluster(t, a, 1)
-	c.startAll()
-	files := a.files("worker")
-	for _, tc := range []struct {
-		scheme string
-		offer  []string
-		want   string
-	}{
-		{"https", nil, "HTTP/1.1 200"},
-		{"https", []string{"http/1.1"}, "HTTP/1.1 200"},
-		{"https", []string{"h2", "http/1.1"}, "HTTP/2.0 200"},
-		{"http", nil, "HTTP request to an HTTPS server"},
-	} {
-		transport := &http.Transport{
-			TLSClientConfig:   clientTLS(t, files),
-			ForceAttemptHTTP2: len(tc.offer) > 1,
-			DisableKeepAlives: true,
+	synctest.Test(t, func(t *testing.T) {
+		a := newAuthority(t)
+		c := secureCluster(t, a, 1)
+		c.startAll()
+		files := a.files("worker")
+		for _, tc := range []struct {
+			scheme string
+			offer  []string
+			want   string
+		}{
+			{"https", nil, "HTTP/1.1 200"},
+			{"https", []string{"http/1.1"}, "HTTP/1.1 200"},
+			{"https", []string{"h2", "http/1.1"}, "HTTP/2.0 200"},
+			{"http", nil, "HTTP request to an HTTPS server"},
+		} {
+			transport := c.transport(clientTLS(t, files))
+			transport.ForceAttemptHTTP2 = len(tc.offer) > 1
+			transport.DisableKeepAlives = true
+			transport.TLSClientConfig.NextProtos = tc.offer
+			response, err := (&http.Client{Transport: transport}).Get(tc.scheme + "://" + c.APIs[0] + "/v1/status")
+			if err != nil {
+				t.Fatalf("%+v: GET /v1/status: %v", tc, err)
+			}
+			body, _ := io.ReadAll(response.Body)
+			_ = response.Body.Close()
+			if got := response.Proto + " " + response.Status + string(body); !strings.Contains(got, tc.want) {
+				t.Errorf("%+v: GET /v1/status = %s, want %q", tc, got, tc.want)
+			}
 		}
-		transport.TLSClientConfig.NextProtos = tc.offer
-		response, err := (&http.Client{Transport: transport}).Get(tc.scheme + "://" + c.APIs[0] + "/v1/status")
-		if err != nil {
-			t.Fatalf("%+v: GET /v1/status: %v", tc, err)
+		for _, offer := range [][]string{{"grpc-exp", "h2"}, {"h2", "http/1.1"}} {
+			checkSharedConnection(t, c.dialOffering(files, offer...))
 		}
-		body, _ := io.ReadAll(response.Body)
-		_ = response.Body.Close()
-		if got := response.Proto + " " + response.Status + string(body); !strings.Contains(got, tc.want) {
-			t.Errorf("%+v: GET /v1/status = %s, want %q", tc, got, tc.want)
-		}
-	}
-	for _, offer := range [][]string{{"grpc-exp", "h2"}, {"h2", "http/1.1"}} {
-		checkSharedConnection(t, dialOffering(t, c.APIs[0], files, offer...))
-	}
-	anonymous := dialOffering(t, c.APIs[0], tlsfiles.Files{CA: files.CA}, "h2", "http/1.1")
-	_, err := leasepb.NewLeaseServiceClient(anonymous).Renew(t.Context(), &leasepb.RenewRequest{})
-	require.ErrorIs(t, wire.FromCall(err, wire.Mutates), lease.ErrUnauthenticated)
+		anonymous := c.dialOffering(tlsfiles.Files{CA: files.CA}, "h2", "http/1.1")
+		_, err := leasepb.NewLeaseServiceClient(anonymous).Renew(t.Context(), &leasepb.RenewRequest{})
+		require.ErrorIs(t, wire.FromCall(err, wire.Mutates), lease.ErrUnauthenticated)
 
-	// A browser presents its user's certificate on behalf of any page. So a request with an Origin header, which
-	// browsers add, must not be served as gRPC.
-	fromPage := metadata.AppendToOutgoingContext(t.Context(), "origin", "https://"+c.APIs[0])
-	browser := dialOffering(t, c.APIs[0], files, "h2", "http/1.1")
-	_, err = leasepb.NewClusterServiceClient(browser).Status(fromPage, &leasepb.StatusRequest{})
-	require.ErrorContains(t, err, "unexpected HTTP status", "a web page has called gRPC with its user's certificate")
+		// A browser presents its user's certificate on behalf of any page. So a request with an Origin header, which
+		// browsers add, must not be served as gRPC.
+		fromPage := metadata.AppendToOutgoingContext(t.Context(), "origin", "https://"+c.APIs[0])
+		browser := c.dialOffering(files, "h2", "http/1.1")
+		_, err = leasepb.NewClusterServiceClient(browser).Status(fromPage, &leasepb.StatusRequest{})
+		require.ErrorContains(t, err, "unexpected HTTP status", "a web page has called gRPC with its user's certificate")
+	})
 }
 
 // A client without a certificate opens a call stream through Go's ReverseProxy, on which Traefik is built. That proxy
 // withholds the node's rejection until the client sends again. The client must still get it, instead of a timeout.
 func TestRejectedStreamEndsThroughAReverseProxy(t *testing.T) {
 	t.Parallel()
-	a := newAuthority(t)
-	c := secureCluster(t, a, 1)
-	c.startAll()
-	through := func(files tlsfiles.Files) *grpc.ClientConn {
-		reverse := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "https", Host: c.APIs[0]})
-		reverse.Transport = &http.Transport{TLSClientConfig: clientTLS(t, files), ForceAttemptHTTP2: true}
-		proxy := httptest.NewUnstartedServer(reverse)
-		proxy.EnableHTTP2 = true
-		proxy.StartTLS()
-		t.Cleanup(proxy.Close)
-		trust := credentials.NewTLS(proxy.Client().Transport.(*http.Transport).TLSClientConfig)
-		conn, err := grpc.NewClient(
-			proxy.Listener.Addr().String(),
-			append(callstream.DialOptions(), grpc.WithTransportCredentials(trust))...,
-		)
-		require.NoError(t, err)
-		t.Cleanup(func() { _ = conn.Close() })
-		return conn
-	}
-	files := a.files("worker")
-	for range 5 {
-		anonymous := callstream.Over(through(tlsfiles.Files{CA: files.CA}))
-		_, err := leasepb.NewLeaseServiceClient(anonymous).Renew(c.within(20*time.Second), &leasepb.RenewRequest{})
-		require.NoError(t, anonymous.Close())
-		require.ErrorIs(t, wire.FromCall(err, wire.Mutates), lease.ErrUnauthenticated)
-	}
-	checkSharedConnection(t, through(files))
+	synctest.Test(t, func(t *testing.T) {
+		a := newAuthority(t)
+		c := secureCluster(t, a, 1)
+		c.startAll()
+		through := func(files tlsfiles.Files) *grpc.ClientConn {
+			reverse := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "https", Host: c.APIs[0]})
+			transport := c.transport(clientTLS(t, files))
+			transport.ForceAttemptHTTP2 = true
+			reverse.Transport = transport
+			ln, err := c.Network().Listen("127.0.0.1:0")
+			require.NoError(t, err)
+			proxy := &httptest.Server{Listener: ln, Config: &http.Server{Handler: reverse}, EnableHTTP2: true}
+			proxy.StartTLS()
+			t.Cleanup(proxy.Close)
+			trust := credentials.NewTLS(proxy.Client().Transport.(*http.Transport).TLSClientConfig)
+			return c.grpcConn(ln.Addr().String(), trust, callstream.DialOptions()...)
+		}
+		files := a.files("worker")
+		for range 5 {
+			anonymous := callstream.Over(through(tlsfiles.Files{CA: files.CA}))
+			_, err := leasepb.NewLeaseServiceClient(anonymous).Renew(c.within(20*time.Second), &leasepb.RenewRequest{})
+			require.NoError(t, anonymous.Close())
+			require.ErrorIs(t, wire.FromCall(err, wire.Mutates), lease.ErrUnauthenticated)
+		}
+		checkSharedConnection(t, through(files))
+	})
 }
 
-func dialOffering(t *testing.T, addr string, files tlsfiles.Files, protocols ...string) *grpc.ClientConn {
-	config := clientTLS(t, files)
+// dialOffering returns a connection to node 0 whose TLS handshake offers protocols.
+func (c *cluster) dialOffering(files tlsfiles.Files, protocols ...string) *grpc.ClientConn {
+	config := clientTLS(c.t, files)
 	config.NextProtos = protocols
-	conn, err := grpc.NewClient(
-		addr,
-		append(callstream.DialOptions(), grpc.WithTransportCredentials(credentials.NewTLS(config)))...,
-	)
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = conn.Close() })
-	return conn
+	return c.grpcConn(c.APIs[0], credentials.NewTLS(config), callstream.DialOptions()...)
 }
 
 // checkSharedConnection puts 12 clients on conn, as a reverse proxy would. A node allows fewer call streams on one

@@ -3,11 +3,11 @@ package integration_test
 import (
 	"context"
 	"fmt"
-	"net"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -20,7 +20,6 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/leasenode/leasenode/holder/client"
-	"github.com/leasenode/leasenode/internal/test/nodetest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
 )
@@ -44,9 +43,10 @@ type received struct {
 	node string
 }
 
-func startReceiver(t testing.TB) *receiver {
+func (c *cluster) startReceiver() *receiver {
+	t := c.t
 	t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	ln, err := c.Network().Listen("127.0.0.1:0")
 	require.NoError(t, err)
 	r := &receiver{endpoint: "http://" + ln.Addr().String()}
 	server := grpc.NewServer()
@@ -57,6 +57,7 @@ func startReceiver(t testing.TB) *receiver {
 		_ = server.Serve(ln)
 	}()
 	t.Cleanup(func() {
+		c.Close() // the nodes flush their spans
 		server.Stop()
 		<-served
 	})
@@ -122,22 +123,24 @@ func (r *receiver) traces() int {
 // once. TestMain checks that the exporter stops.
 func TestTracingToleratesUnreachableCollector(t *testing.T) {
 	t.Parallel()
-	var log strings.Builder
-	c := newCluster(t, 1)
-	c.configure = func(cfg *node.Config, deps *node.Deps) {
-		cfg.OTLPEndpoint = "http://127.0.0.1:1"
-		deps.Logger = hclog.New(&hclog.LoggerOptions{Output: &log})
-	}
-	c.startAll()
-	traced, err := nodetest.Dial(c.APIs, client.WithTraceparent(func(context.Context) string { return sampled }))
-	require.NoError(t, err)
-	defer traced.Close()
-	_, err = traced.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute})
-	require.NoError(t, err)
-	c.Close()
-	if n := strings.Count(log.String(), "trace export failed"); n != 1 {
-		t.Errorf("the failure was logged %d times, want once:\n%s", n, &log)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		c := newCluster(t, 1)
+		c.configure = func(cfg *node.Config, deps *node.Deps) {
+			cfg.OTLPEndpoint = "http://127.0.0.1:1"
+			deps.Logger = hclog.New(&hclog.LoggerOptions{Output: &log})
+		}
+		c.startAll()
+		traced, err := c.Dial(c.APIs, client.WithTraceparent(func(context.Context) string { return sampled }))
+		require.NoError(t, err)
+		defer traced.Close()
+		_, err = traced.Acquire(c.within(time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute})
+		require.NoError(t, err)
+		c.Close()
+		if n := strings.Count(log.String(), "trace export failed"); n != 1 {
+			t.Errorf("the failure was logged %d times, want once:\n%s", n, &log)
+		}
+	})
 }
 
 // A trace runs from the client through a follower to the leader's state machine, for streamed and
@@ -148,50 +151,53 @@ func TestTracingFollowsForwardedAcquire(t *testing.T) {
 	for name, wait := range map[string]time.Duration{"on a stream": 0, "waiting": time.Second} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := startReceiver(t)
-			c := newCluster(t, 3)
-			c.configure = func(cfg *node.Config, _ *node.Deps) { cfg.OTLPEndpoint = r.endpoint }
-			c.startAll()
-			leader := c.leader()
-			follower := (leader + 1) % len(c.Peers)
-			exporter, err := otlptracegrpc.New(t.Context(), otlptracegrpc.WithEndpointURL(r.endpoint))
-			require.NoError(t, err)
-			provider := sdktrace.NewTracerProvider(sdktrace.WithSyncer(exporter))
-			// This client calls only the follower, and sends the span of each request's context along.
-			client, err := nodetest.Dial([]string{c.APIs[follower]}, client.WithFixedEndpoints(), client.WithTraceparent(func(ctx context.Context) string {
-				carrier := propagation.MapCarrier{}
-				propagation.TraceContext{}.Inject(ctx, carrier)
-				return carrier["traceparent"]
-			}))
-			require.NoError(t, err)
-			defer client.Close()
-			ctx, span := provider.Tracer("test").Start(c.within(time.Minute), "acquire")
-			_, err = client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: wait})
-			span.End()
-			require.NoError(t, err)
-			// This request's context has only a timeout and no span, so it must not add a second trace.
-			_, err = client.Acquire(c.within(time.Minute), lease.AcquireRequest{
-				Key:   "untraced",
-				Owner: "o",
-				TTL:   time.Minute,
-			})
-			if err != nil {
-				t.Fatal(err)
-			}
-			c.Close() // flushes the spans
-			require.NoError(t, provider.Shutdown(c.within(time.Minute)))
-			// The expected path is the test's own span, the call on the follower, the forwarded call on the leader, and
-			// then the leader's commit or apply.
-			call := "leasenode.v1.LeaseService/Acquire@"
-			parents := "acquire@ " + call + c.Peers[follower].ID + " " + call + c.Peers[leader].ID
-			for _, last := range []string{"commit", "apply"} {
-				if got, want := r.path(last), parents+" "+last+"@"+c.Peers[leader].ID; got != want {
-					t.Errorf("path to %s = %q, want %q", last, got, want)
+			synctest.Test(t, func(t *testing.T) {
+				c := newCluster(t, 3)
+				r := c.startReceiver()
+				c.configure = func(cfg *node.Config, _ *node.Deps) { cfg.OTLPEndpoint = r.endpoint }
+				c.startAll()
+				leader := c.leader()
+				follower := (leader + 1) % len(c.Peers)
+				exporter, err := otlptracegrpc.New(t.Context(), otlptracegrpc.WithEndpointURL(r.endpoint),
+					otlptracegrpc.WithDialOption(grpc.WithContextDialer(c.Network().Dial)))
+				require.NoError(t, err)
+				provider := sdktrace.NewTracerProvider(sdktrace.WithSyncer(exporter))
+				// This client calls only the follower, and sends the span of each request's context along.
+				client, err := c.Dial([]string{c.APIs[follower]}, client.WithFixedEndpoints(), client.WithTraceparent(func(ctx context.Context) string {
+					carrier := propagation.MapCarrier{}
+					propagation.TraceContext{}.Inject(ctx, carrier)
+					return carrier["traceparent"]
+				}))
+				require.NoError(t, err)
+				defer client.Close()
+				ctx, span := provider.Tracer("test").Start(c.within(time.Minute), "acquire")
+				_, err = client.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: wait})
+				span.End()
+				require.NoError(t, err)
+				// This request's context has only a timeout and no span, so it must not add a second trace.
+				_, err = client.Acquire(c.within(time.Minute), lease.AcquireRequest{
+					Key:   "untraced",
+					Owner: "o",
+					TTL:   time.Minute,
+				})
+				if err != nil {
+					t.Fatal(err)
 				}
-			}
-			if n := r.traces(); n != 1 {
-				t.Errorf("there are %d traces, want 1", n)
-			}
+				c.Close() // flushes the spans
+				require.NoError(t, provider.Shutdown(c.within(time.Minute)))
+				// The expected path is the test's own span, the call on the follower, the forwarded call on the leader, and
+				// then the leader's commit or apply.
+				call := "leasenode.v1.LeaseService/Acquire@"
+				parents := "acquire@ " + call + c.Peers[follower].ID + " " + call + c.Peers[leader].ID
+				for _, last := range []string{"commit", "apply"} {
+					if got, want := r.path(last), parents+" "+last+"@"+c.Peers[leader].ID; got != want {
+						t.Errorf("path to %s = %q, want %q", last, got, want)
+					}
+				}
+				if n := r.traces(); n != 1 {
+					t.Errorf("there are %d traces, want 1", n)
+				}
+			})
 		})
 	}
 }
@@ -205,8 +211,8 @@ func BenchmarkAcquire(b *testing.B) {
 		parent    string
 	}{{"off", false, ""}, {"untraced", true, ""}, {"traced", true, sampled}} {
 		b.Run(c.name, func(b *testing.B) {
-			r := startReceiver(b) // stopped after the cluster
-			nodes := newCluster(b, 1)
+			nodes := newRealCluster(b, 1)
+			r := nodes.startReceiver()
 			if c.collector {
 				nodes.configure = func(cfg *node.Config, _ *node.Deps) { cfg.OTLPEndpoint = r.endpoint }
 			}
@@ -215,7 +221,7 @@ func BenchmarkAcquire(b *testing.B) {
 			if c.parent != "" {
 				options = append(options, client.WithTraceparent(func(context.Context) string { return c.parent }))
 			}
-			store, err := nodetest.Dial(nodes.APIs, options...)
+			store, err := nodes.Dial(nodes.APIs, options...)
 			if err != nil {
 				b.Fatal(err)
 			}

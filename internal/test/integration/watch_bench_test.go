@@ -25,7 +25,8 @@ func BenchmarkWatchers(b *testing.B) {
 // benchmarkWatchers writes the keys under "busy/", and watches those under the prefix watched, unless it is empty.
 func benchmarkWatchers(b *testing.B, watched string) {
 	const keys, writers = 10_000, 50
-	c := startCluster(b, 3)
+	c := newRealCluster(b, 3)
+	c.startAll()
 	client := c.dial()
 	meter := &deliveryMeter{acquiredAt: map[string]time.Time{}}
 	ctx, stop := context.WithCancel(context.Background())

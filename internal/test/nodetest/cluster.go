@@ -1,5 +1,5 @@
-// Package nodetest runs a cluster of real nodes in the process of a test, with real sockets
-// and real files. Package clustertest does the same with one process for each node.
+// Package nodetest runs a cluster of real nodes in the process of a test, with real files. Its network is
+// either real sockets, or in memory for the fake clock. Package clustertest runs one process for each node.
 //
 // It is for tests only. Start reading at [New].
 package nodetest
@@ -19,13 +19,29 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/base/portblock"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/porttest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
 )
 
-// startTimeout is how long a node may take to start on a busy machine.
+// startTimeout is how long a node may take to start. On real sockets, [polltest.Limit] extends it.
 const startTimeout = 90 * time.Second
+
+// Network carries all connections of a cluster. Addresses have the form host:port.
+type Network interface {
+	Listen(addr string) (net.Listener, error)
+	Dial(ctx context.Context, addr string) (net.Conn, error)
+}
+
+// sockets is the network of the operating system.
+type sockets struct{}
+
+func (sockets) Listen(addr string) (net.Listener, error) { return net.Listen("tcp", addr) }
+
+func (sockets) Dial(ctx context.Context, addr string) (net.Conn, error) {
+	return new(net.Dialer).DialContext(ctx, "tcp", addr)
+}
 
 // Cluster is a cluster whose nodes are numbered from 0. Its methods are safe for concurrent use.
 // A test may change the fields while no method runs.
@@ -44,27 +60,37 @@ type Cluster struct {
 	IgnoreCloseErrors bool
 
 	t           testing.TB
+	network     Network
 	configure   func(i int, cfg *node.Config, deps *node.Deps)
 	initialized atomic.Bool
 
 	mu        sync.Mutex
-	ports     *portblock.Block
+	ports     *portblock.Block        // nil unless the network is sockets
 	listeners map[string]net.Listener // reserved, and not yet taken by a node
 	nodes     map[string]*node.Node   // by id
 }
 
 // New returns a cluster of n stopped nodes, named n1, n2 and so on. configure runs before each
-// start of a node. The cluster closes when the test ends.
+// start of a node. The cluster uses real sockets, and closes when the test ends.
 func New(t testing.TB, n int, configure func(i int, cfg *node.Config, deps *node.Deps)) *Cluster {
+	t.Helper()
+	return NewOn(t, sockets{}, n, configure)
+}
+
+// NewOn is [New] on another network. On a pipenet.Loopback, the cluster can run in a bubble of testing/synctest.
+func NewOn(t testing.TB, network Network, n int, configure func(i int, cfg *node.Config, deps *node.Deps)) *Cluster {
 	t.Helper()
 	c := &Cluster{
 		Dir:            t.TempDir(),
 		InitialMembers: n,
 		t:              t,
 		configure:      configure,
-		ports:          porttest.Claim(t),
+		network:        network,
 		listeners:      map[string]net.Listener{},
 		nodes:          map[string]*node.Node{},
+	}
+	if c.usesSockets() {
+		c.ports = porttest.Claim(t)
 	}
 
 	t.Cleanup(c.Close)
@@ -75,22 +101,32 @@ func New(t testing.TB, n int, configure func(i int, cfg *node.Config, deps *node
 	return c
 }
 
+// Network returns the network on which the nodes listen.
+func (c *Cluster) Network() Network { return c.network }
+
+func (c *Cluster) usesSockets() bool { return c.network == sockets{} }
+
 // Reserve returns a loopback address that no other test uses. It listens there immediately, and hands the listener
 // to the first node that asks for that address. The port stays reserved while that node is down.
 func (c *Cluster) Reserve() string {
 	c.t.Helper()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	addrs, err := c.ports.Addrs(1)
+	addr := "127.0.0.1:0"
+	if c.usesSockets() { // other processes must not take the port while its node is down
+		addrs, err := c.ports.Addrs(1)
+		if err != nil {
+			c.t.Fatal(err)
+		}
+		addr = addrs[0]
+	}
+	ln, err := c.network.Listen(addr)
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	ln, err := net.Listen("tcp", addrs[0])
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	c.listeners[addrs[0]] = ln
-	return addrs[0]
+	addr = ln.Addr().String()
+	c.listeners[addr] = ln
+	return addr
 }
 
 // listen is the nodes' replacement for net.Listen. It returns the listener from Reserve the first time, and a new
@@ -103,7 +139,7 @@ func (c *Cluster) listen(addr string) (net.Listener, error) {
 	if ln != nil {
 		return ln, nil
 	}
-	return net.Listen("tcp", addr)
+	return c.network.Listen(addr)
 }
 
 // Config returns the configuration of node i, before the test's changes.
@@ -130,6 +166,10 @@ func (c *Cluster) Open(ctx context.Context, i int) (*node.Node, error) {
 	cfg := c.Config(i)
 	deps := node.SystemDeps(hclog.NewNullLogger())
 	deps.Listen = c.listen
+	if !c.usesSockets() {
+		deps.Dial = c.network.Dial
+		deps.DialService = c.network.Dial
+	}
 	// Followers normally replace a leader after a short silence. Here, the nodes of many tests share one process,
 	// and on a busy machine a response can take a second. Tolerate a longer silence, so that the leader changes
 	// only when the test wants it to.
@@ -193,7 +233,11 @@ func (c *Cluster) TryStart(ctx context.Context, i int) error {
 // Start starts node i, and marks the test as failed if it cannot.
 func (c *Cluster) Start(i int) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
+	timeout := startTimeout
+	if c.usesSockets() {
+		timeout = max(timeout, polltest.Limit())
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	c.t.Cleanup(cancel)
 	if err := c.TryStart(ctx, i); err != nil {
 		c.t.Errorf("start %s: %v", c.Peers[i].ID, err)
@@ -262,12 +306,22 @@ func (c *Cluster) Client(nodes []int, options ...client.Option) *client.Client {
 		}
 	}
 
-	dialed, err := Dial(endpoints, options...)
+	dialed, err := c.Dial(endpoints, options...)
 	if err != nil {
 		c.t.Fatal(err)
 	}
 	c.t.Cleanup(func() { _ = dialed.Close() })
 	return dialed
+}
+
+// Dial is the function [Dial] on the cluster's network.
+func (c *Cluster) Dial(endpoints []string, options ...client.Option) (*client.Client, error) {
+	if !c.usesSockets() {
+		// The default clock comes from the kernel, and so is real even in a bubble.
+		defaults := []client.Option{client.WithDialer(c.network.Dial), client.WithClock(lease.NewSystemClock())}
+		options = append(defaults, options...)
+	}
+	return Dial(endpoints, options...)
 }
 
 // Dial is [client.Dial] with a long hedge delay, the time after which a client sends a second copy of an
