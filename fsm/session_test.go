@@ -125,6 +125,26 @@ func TestSessionPagesDetachedKeys(t *testing.T) {
 	}
 }
 
+// The holder acknowledges detachments by their number. If a page skipped a long key that does not fit, and took a later
+// short one, the holder would never learn of the long one.
+func TestSessionPagesKeysOfMixedLengths(t *testing.T) {
+	const n = 5000
+	key := func(i int) string { return fmt.Sprintf("%0*d", []int{512, 5, 512, 300, 9, 512, 40}[i%7], i) }
+	m := openMachine(t, fsm.Settings{})
+	id := m.fillBacklog(n, key)
+	pages := 0
+	for acknowledged := 0; acknowledged < n; pages++ {
+		page := m.page(m.mustApplySession(renewSession(id, "x", uint64(acknowledged))))
+		require.NotEmpty(t, page)
+		require.LessOrEqual(t, len(strings.Join(page, "")), protocol.MaxDetachedBytes)
+		for _, got := range page {
+			require.Equal(t, key(acknowledged), got)
+			acknowledged++
+		}
+	}
+	require.Equal(t, 3, pages)
+}
+
 // 2,500 detachments become obsolete at once, because they are acknowledged or their session expires. Each following
 // log entry must delete 1,024 of them, and a machine that is restored from a snapshot in between must do the same.
 func TestSessionDeletesDetachmentsOverSeveralEntries(t *testing.T) {

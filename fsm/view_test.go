@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/fsm"
 	"github.com/leasenode/leasenode/internal/protocol"
@@ -83,6 +84,48 @@ func TestListPages(t *testing.T) {
 		if err != nil || keysOf(view) != c.keys || view.Next != c.next || view.More != c.more || view.Now != instant(0) {
 			t.Errorf("List(%s) = %q next %q more %v, %v; want %+v", name, keysOf(view), view.Next, view.More, err, c)
 		}
+	}
+}
+
+// A page ends at the first item that does not fit, even if a later one would. Wherever that is, the pages together
+// have every item once, in order.
+func TestPagesOfMixedSizesSkipNothing(t *testing.T) {
+	m := openMachine(t, fsm.Settings{})
+	var keys, owners []string
+	for i, length := range []int{1, 90, 2, 40, 200, 1, 1, 70, 3} {
+		keys = append(keys, fmt.Sprint(i, strings.Repeat("k", length)))
+		m.do(acquire(keys[i], "o", "", time.Second))
+	}
+	for i, length := range []int{60, 1, 100, 2, 30} {
+		owner := strings.Repeat("o", length)
+		owners = append(owners, owner, owner)
+		m.do(acquire("z", owner, "", time.Second), release("z", owner, uint64(i+1)))
+	}
+	history := func(q query.History, field func(lease.HistoryEntry) string) (all []string) {
+		for more := true; more; {
+			view, err := m.History(q)
+			require.NoError(t, err)
+			for _, e := range view.Entries {
+				all = append(all, field(e))
+			}
+			q.After, more = view.Next, view.More
+		}
+		return all
+	}
+
+	for maxBytes := 1; maxBytes < 450; maxBytes += 7 {
+		var listed []string
+		for view := (query.ListView{More: true}); view.More; {
+			var err error
+			view, err = m.List(query.List{After: view.Next, MaxBytes: maxBytes})
+			require.NoError(t, err)
+			listed = append(listed, strings.Fields(keysOf(view))...)
+		}
+		require.Equal(t, slices.Concat(keys, []string{"z"}), listed, "pages of %d bytes", maxBytes)
+		require.Equal(t, slices.Concat(keys, slices.Repeat([]string{"z"}, len(owners))),
+			history(query.History{MaxBytes: maxBytes}, func(e lease.HistoryEntry) string { return e.Key }))
+		require.Equal(t, owners,
+			history(query.History{Key: "z", MaxBytes: maxBytes}, func(e lease.HistoryEntry) string { return e.Owner }))
 	}
 }
 

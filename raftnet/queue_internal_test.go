@@ -68,6 +68,31 @@ func TestFloodDelaysOtherFlowsByOneEntryAtMost(t *testing.T) {
 	}
 }
 
+// An item that does not fit into an entry is overtaken by no smaller one of its flow, which may be for the same key.
+func TestItemsOfMixedSizesKeepTheirOrder(t *testing.T) {
+	for maxBytes := 100; maxBytes < 3000; maxBytes += 130 {
+		q := newProposalQueue(DefaultLimits().QueueBytes)
+		var items []*item
+		for _, size := range []int{10, 900, 20, 1500, 1500, 10, 400, 2000, 30} {
+			c := callOf(normalLane("a"), 1, size)
+			require.NoError(t, q.add(c))
+			items = append(items, &c.items[0])
+		}
+
+		var taken, split []*item
+		for batch := q.takeBatch(maxBytes); len(batch) > 0; batch = q.takeBatch(maxBytes) {
+			taken = append(taken, batch...)
+		}
+		for rest := items; len(rest) > 0; {
+			var fitting []*item
+			fitting, rest = splitAtSize(rest, maxBytes)
+			split = append(split, fitting...)
+		}
+		require.True(t, slices.Equal(items, taken), "entries of %d bytes from the queue", maxBytes)
+		require.True(t, slices.Equal(items, split), "entries of %d bytes from a carry-over", maxBytes)
+	}
+}
+
 // Of the 4,096 items in an entry, renewals leave a sixteenth to normal items. Nothing overtakes priorityFirst.
 func TestPriorities(t *testing.T) {
 	many := func(p priority) *call { return callOf(laneName{priority: p, flow: "a"}, 5000, 20) }

@@ -152,3 +152,22 @@ func TestSmallCallsAreSplitIntoBatches(t *testing.T) {
 		}
 	}
 }
+
+func TestCallsOfMixedSizesAreSentOnceAndInOrder(t *testing.T) {
+	s := unconnectedStream()
+	defer s.cancel()
+	sizes := []int{10, 40 << 10, 40 << 10, 1, 60 << 10, 500, 30 << 10, 0, 50 << 10, 2}
+	for _, size := range sizes {
+		s.add(&pending{message: streampb.Call{Request: make([]byte, size)}})
+	}
+	var sent []int
+	batches := 0
+	for batch := s.takeBatch(); batch != nil; batch = s.takeBatch() {
+		batches++
+		for _, call := range batch.GetCalls() {
+			sent = append(sent, len(call.GetRequest()))
+		}
+	}
+	require.Equal(t, sizes, sent)
+	require.Equal(t, 3, batches)
+}

@@ -27,6 +27,17 @@ func sessionStates() []Mutant {
 			Test:    "TestEverySequenceInOneEntryMatchesModel",
 		},
 		{
+			Name: "detached-page-skips-long-key",
+			Rule: "a page of detached keys has no gap, because the holder acknowledges them by number",
+			Edits: []Edit{{
+				File: "fsm/session_query.go",
+				Old:  "bytes += len(r.value)",
+				New:  "if bytes+len(r.value) > protocol.MaxDetachedBytes {\ncontinue\n}\nbytes += len(r.value)",
+			}},
+			Package: "./fsm",
+			Test:    "TestSessionPagesKeysOfMixedLengths",
+		},
+		{
 			Name: "session-resumes",
 			Rule: "an expired session never resumes",
 			Edits: []Edit{

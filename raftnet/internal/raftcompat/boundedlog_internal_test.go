@@ -168,6 +168,7 @@ func TestAppendEntriesHasByteLimit(t *testing.T) {
 		{sizes: slices.Repeat([]int{512 << 10}, 64), want: 7}, // with their overhead, 8 would exceed 4 MiB
 		{sizes: []int{5 << 20, 1}, want: 1},
 		{sizes: []int{1, 5 << 20}, want: 1},
+		{sizes: []int{3 << 20, 1, 2 << 20, 1}, want: 2}, // the last would fit, but leave a gap
 	} {
 		args := &raft.AppendEntriesRequest{}
 		for i, size := range c.sizes {
