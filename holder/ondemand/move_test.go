@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -32,12 +34,13 @@ func (g *gaps) stop(_ context.Context, l *holder.Lease, _ *int) error {
 	return nil
 }
 
-// start returns the hook of an application whose workers each take d for a key.
-func (g *gaps) start(workers int, d time.Duration) ondemand.Hook[int] {
+// start returns the hook of an application whose workers take each of the durations in turn for a key.
+func (g *gaps) start(workers int, durations ...time.Duration) ondemand.Hook[int] {
 	busy := make(chan struct{}, workers)
+	var starts atomic.Int64
 	return func(_ context.Context, l *holder.Lease, _ *int) error {
 		busy <- struct{}{}
-		time.Sleep(d)
+		time.Sleep(durations[int(starts.Add(1))%len(durations)])
 		<-busy
 		g.mu.Lock()
 		defer g.mu.Unlock()
@@ -66,6 +69,30 @@ func TestDrainStopsKeysOnlyAsFastAsTheyStart(t *testing.T) {
 				f.beginDrain(a)
 				f.within(c.within, b.owns(keys))
 				require.Less(f, g.longest, time.Second)
+			})
+		})
+	}
+}
+
+// Starts that merely differ are no queue. If the drain took them for one, it would leave most keys until its timeout.
+func TestDrainOfMixedStartTimes(t *testing.T) {
+	const keys, ms = 300, time.Millisecond
+	starts := []time.Duration{50 * ms, 900 * ms, 400 * ms, 700 * ms, 120 * ms, 1000 * ms, 550 * ms, 300 * ms, 800 * ms}
+	for _, c := range []struct {
+		workers int
+		within  time.Duration
+	}{
+		{keys, 10 * time.Second},
+		{16, keys / 16 * 536 * ms * 5 / 4}, // a quarter more than the workers need
+	} {
+		t.Run(fmt.Sprint(c.workers, " workers"), func(t *testing.T) {
+			withFleet(t, func(f *fleet) {
+				g := &gaps{stoppedAt: map[string]time.Time{}}
+				a := f.joinOwner(keys, config{Stop: g.stop, DrainTimeout: time.Minute})
+				b := f.joinOne(config{Start: g.start(c.workers, starts...), DrainTimeout: time.Minute})
+				f.beginDrain(a)
+				f.within(c.within, b.owns(keys))
+				require.Less(f, g.longest, slices.Max(starts)+time.Second)
 			})
 		})
 	}

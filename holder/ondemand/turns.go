@@ -10,7 +10,7 @@ import (
 // would queue up in that state. So claims take turns, and the other keys keep serving on their owner.
 //
 // Only the application knows how many keys it can start at once, so the number of turns adapts as TCP's window does. It
-// doubles while moves take hardly longer than the fastest, and halves while they take longer.
+// doubles while some moves take hardly longer than the fastest, and halves while all take longer.
 
 const (
 	initialTurns = 8
@@ -19,6 +19,9 @@ const (
 	// maxQueueing is how much longer than the fastest a move may take. The window overshoots by a factor of two, and a
 	// request should wait for less than a second.
 	maxQueueing = 200 * time.Millisecond
+	// slowStreak is how many moves in a row must take longer than that. A queue delays every move, but keys that differ
+	// delay only some.
+	slowStreak = 8
 	// maxTurnUntilGrant keeps a key with a long request, which is still serving, from holding up the others.
 	maxTurnUntilGrant = time.Second
 )
@@ -27,6 +30,7 @@ const (
 type turns struct {
 	limit   float64       // 0 means initialTurns
 	fastest time.Duration // of the moves so far, or 0
+	slow    int           // the moves since the last one that took hardly longer than the fastest
 	taken   int
 	waiting list.List // of *turn, oldest first
 }
@@ -82,8 +86,13 @@ func (ts *turns) observe(t *turn, now time.Duration) {
 	}
 	took := now - t.beganAt
 	ts.fastest = min(cmp.Or(ts.fastest, took), took)
+	if took > ts.fastest+max(maxQueueing, ts.fastest/4) {
+		ts.slow++
+	} else {
+		ts.slow = 0
+	}
 	switch {
-	case took > ts.fastest+max(maxQueueing, ts.fastest/4):
+	case ts.slow >= slowStreak:
 		ts.limit = max(minTurns, ts.currentLimit()-0.5)
 	case ts.waiting.Len() > 0: // otherwise nothing shows that more turns would work
 		ts.limit = min(maxTurns, ts.currentLimit()+1)
@@ -91,7 +100,7 @@ func (ts *turns) observe(t *turn, now time.Duration) {
 }
 
 // forget starts over, because the next keys may come under another load.
-func (ts *turns) forget() { ts.limit, ts.fastest = 0, 0 }
+func (ts *turns) forget() { ts.limit, ts.fastest, ts.slow = 0, 0, 0 }
 
 func (ts *turns) currentLimit() float64 { return cmp.Or(ts.limit, initialTurns) }
 
