@@ -2,10 +2,12 @@ package client_test
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -18,6 +20,7 @@ import (
 	"github.com/leasenode/leasenode/api/leasepb"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/rpc/wire"
+	"github.com/leasenode/leasenode/internal/test/pipenet"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -53,20 +56,36 @@ type backend struct {
 // exceed it sooner.
 const maxStreams = 500
 
-// closedAddr refuses connections. The port of a stopped node could be reused by another test.
+// closedAddr refuses connections.
 const closedAddr = "127.0.0.1:1"
+
+// network connects nodes and clients in memory, so that they work in a synctest bubble. Time is virtual there, so a
+// busy machine cannot make a deadline pass. No two listeners have the same address.
+var (
+	network   pipenet.Network
+	listeners atomic.Int64
+)
+
+func listen(t *testing.T) (l net.Listener, addr string) {
+	addr = fmt.Sprintf("node%d.invalid:7201", listeners.Add(1))
+	l, err := network.Listen("tcp", addr)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = l.Close() })
+	return l, addr
+}
+
+func inMemory() client.Option {
+	return client.WithDialer(func(ctx context.Context, addr string) (net.Conn, error) { return network.Dial(ctx, "tcp", addr) })
+}
 
 // startNode runs a node that names itself as the leader.
 func startNode(t *testing.T, id string, store lease.Store) *backend {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	return serveNode(t, l, &backend{id: id, addr: l.Addr().String(), store: store})
+	l, addr := listen(t)
+	return serveNode(t, l, &backend{id: id, addr: addr, store: store})
 }
 
 // startInBubble runs n nodes on store, the first of which leads, and returns a client of them.
-// They are connected in memory, so that they work in a synctest bubble. Time is virtual there, so a
-// busy machine cannot make a deadline pass.
 func startInBubble(t *testing.T, n int, store lease.Store, options ...client.Option) ([]*backend, *client.Client) {
 	t.Helper()
 	var nodes []*backend
@@ -305,13 +324,12 @@ func dial(t *testing.T, nodes ...*backend) *client.Client {
 	return dialAddrs(t, addrs...)
 }
 
-// rarelyHedge is for clients in real time. A client "hedges" a slow call by sending it to another node too, and on a
-// busy machine that would change the counts of calls.
+// rarelyHedge is for tests that count calls. A client "hedges" a slow call by sending it to another node too.
 func rarelyHedge() client.Option { return client.WithHedgeDelay(5 * time.Second) }
 
 func dialAddrs(t *testing.T, addrs ...string) *client.Client {
 	t.Helper()
-	client, err := client.Dial(addrs, rarelyHedge())
+	client, err := client.Dial(addrs, rarelyHedge(), inMemory())
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = client.Close() })
 	return client

@@ -27,33 +27,34 @@ import (
 
 // The dialer receives endpoints and leader hints verbatim, without name resolution.
 func TestWithDialerReceivesUnresolvedAddresses(t *testing.T) {
-	nodes, _ := startCluster(t, 2)
-	leader, follower := nodes[0], nodes[1]
-	named := map[string]string{"follower.invalid:1": follower.addr, "leader.invalid:2": leader.addr}
-	follower.set(func() { follower.leader.APIAddr = "leader.invalid:2" })
-	leader.set(func() { leader.leader.APIAddr = "leader.invalid:2" })
-	var mu sync.Mutex
-	var dialed []string
-	c, err := client.Dial([]string{"follower.invalid:1"}, rarelyHedge(), client.WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+	synctest.Test(t, func(t *testing.T) {
+		nodes, _ := startCluster(t, 2)
+		leader, follower := nodes[0], nodes[1]
+		named := map[string]string{"follower.invalid:1": follower.addr, "leader.invalid:2": leader.addr}
+		follower.set(func() { follower.leader.APIAddr = "leader.invalid:2" })
+		leader.set(func() { leader.leader.APIAddr = "leader.invalid:2" })
+		var mu sync.Mutex
+		var dialed []string
+		c, err := client.Dial([]string{"follower.invalid:1"}, rarelyHedge(), client.WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+			mu.Lock()
+			dialed = append(dialed, addr)
+			mu.Unlock()
+			return network.Dial(ctx, "tcp", named[addr])
+		}))
+		require.NoError(t, err)
+		t.Cleanup(func() { _ = c.Close() })
+		mustAcquire(t, c, acquireK)
+		_, err = c.Renew(timeoutContext(t, long), lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: time.Second})
+		require.NoError(t, err)
 		mu.Lock()
-		dialed = append(dialed, addr)
-		mu.Unlock()
-		var d net.Dialer
-		return d.DialContext(ctx, "tcp", named[addr])
-	}))
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = c.Close() })
-	mustAcquire(t, c, acquireK)
-	_, err = c.Renew(timeoutContext(t, long), lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: time.Second})
-	require.NoError(t, err)
-	mu.Lock()
-	defer mu.Unlock()
-	if want := []string{"follower.invalid:1", "leader.invalid:2"}; !slices.Equal(slices.Compact(dialed), want) {
-		t.Errorf("dialed %v, want %v", dialed, want)
-	}
-	if leader.count() == 0 {
-		t.Error("the client did not follow the leader hint")
-	}
+		defer mu.Unlock()
+		if want := []string{"follower.invalid:1", "leader.invalid:2"}; !slices.Equal(slices.Compact(dialed), want) {
+			t.Errorf("dialed %v, want %v", dialed, want)
+		}
+		if leader.count() == 0 {
+			t.Error("the client did not follow the leader hint")
+		}
+	})
 }
 
 // The client's bundle verifies the nodes, which may trust another CA for clients.

@@ -143,7 +143,7 @@ func TestTransportErrorFormat(t *testing.T) {
 	} {
 		var err error
 		// On a busy machine, the deadline may pass before the connection is refused.
-		if !polltest.Until(long, func() bool {
+		if !polltest.Until(polltest.Limit(), func() bool {
 			err = tc.call(timeoutContext(t, 200*time.Millisecond))
 			return err != nil && err.Error() == tc.want
 		}) {

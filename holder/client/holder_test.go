@@ -162,28 +162,30 @@ func TestRenewalsFailOverFromSilentNode(t *testing.T) {
 // response can still resume the lease.
 func TestSlowRenewalIsNotAbandoned(t *testing.T) {
 	t.Parallel()
-	for _, leases := range []int{1, 20} { // by Renew, and by BatchRenew
-		nodes, _ := startCluster(t, 1)
-		clock := leasetest.NewManualClock(time.Time{})
-		h := newHolder(t, dial(t, nodes[0]), holder.Config{Owner: "r1", TTL: ttl, Clock: clock})
-		for i := range leases {
-			acquire(t, h, fmt.Sprint("k", i))
-		}
-		var timeout atomic.Int64
-		nodes[0].set(func() {
-			nodes[0].fault = func(ctx context.Context, _ int, _ serveCall) (any, error) {
-				deadline, _ := ctx.Deadline()
-				timeout.Store(int64(time.Until(deadline)))
-				<-ctx.Done()
-				return nil, ctx.Err()
+	synctest.Test(t, func(t *testing.T) {
+		for _, leases := range []int{1, 20} { // by Renew, and by BatchRenew
+			nodes, _ := startCluster(t, 1)
+			clock := leasetest.NewManualClock(time.Time{})
+			h := newHolder(t, dial(t, nodes[0]), holder.Config{Owner: "r1", TTL: ttl, Clock: clock})
+			for i := range leases {
+				acquire(t, h, fmt.Sprint("k", i))
 			}
-		})
-		const left = 4200 * time.Millisecond
-		clock.Advance(ttl - margin - left)
-		polltest.Eventually(t, 20*time.Second, "an attempt arrives that lasts beyond the deadline", func() bool {
-			return time.Duration(timeout.Load()) > left
-		})
-	}
+			var timeout atomic.Int64
+			nodes[0].set(func() {
+				nodes[0].fault = func(ctx context.Context, _ int, _ serveCall) (any, error) {
+					deadline, _ := ctx.Deadline()
+					timeout.Store(int64(time.Until(deadline)))
+					<-ctx.Done()
+					return nil, ctx.Err()
+				}
+			})
+			const left = 4200 * time.Millisecond
+			clock.Advance(ttl - margin - left)
+			polltest.Eventually(t, 20*time.Second, "an attempt arrives that lasts beyond the deadline", func() bool {
+				return time.Duration(timeout.Load()) > left
+			})
+		}
+	})
 }
 
 func TestHolderUsesSessionOverGRPC(t *testing.T) {

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/resolver"
@@ -91,6 +90,6 @@ func TestCloseDoesNotWaitForSilentDNS(t *testing.T) {
 			call()
 			returned.Store(true)
 		}()
-		polltest.Eventually(t, 10*time.Second, what, returned.Load)
+		polltest.Eventually(t, polltest.Limit(), what, returned.Load)
 	}
 }

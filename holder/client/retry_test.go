@@ -47,95 +47,105 @@ func loseResponses(b *backend, n int, after func()) {
 func noop() {}
 
 func TestAcquireRetriesReuseRequestID(t *testing.T) {
-	for name, id := range map[string]string{"own id": "mine", "no id": ""} {
-		nodes, _ := startCluster(t, 1)
-		c := dial(t, nodes...)
-		loseResponses(nodes[0], 2, noop)
-		req := acquireK
-		req.RequestID = id
-		a := mustAcquire(t, c, req)
-		if a.Record.Epoch != 1 || a.Changed || grants(t, c) != 1 {
-			t.Errorf("%s: Acquire = %+v with %d grants, want a replay of one grant at epoch 1", name, a, grants(t, c))
+	synctest.Test(t, func(t *testing.T) {
+		for name, id := range map[string]string{"own id": "mine", "no id": ""} {
+			nodes, _ := startCluster(t, 1)
+			c := dial(t, nodes...)
+			loseResponses(nodes[0], 2, noop)
+			req := acquireK
+			req.RequestID = id
+			a := mustAcquire(t, c, req)
+			if a.Record.Epoch != 1 || a.Changed || grants(t, c) != 1 {
+				t.Errorf("%s: Acquire = %+v with %d grants, want a replay of one grant at epoch 1", name, a, grants(t, c))
+			}
+			ids := nodes[0].ids
+			sameThreeTimes := len(ids) == 3 && ids[1] == ids[0] && ids[2] == ids[0]
+			if !sameThreeTimes || ids[0] == "" || (id != "" && ids[0] != id) {
+				t.Errorf("%s: request IDs = %q, want the same ID three times", name, ids)
+			}
 		}
-		ids := nodes[0].ids
-		sameThreeTimes := len(ids) == 3 && ids[1] == ids[0] && ids[2] == ids[0]
-		if !sameThreeTimes || ids[0] == "" || (id != "" && ids[0] != id) {
-			t.Errorf("%s: request IDs = %q, want the same ID three times", name, ids)
-		}
-	}
+	})
 }
 
 func TestAcquireGeneratesUniqueRequestIDs(t *testing.T) {
-	nodes, _ := startCluster(t, 1)
-	c := dial(t, nodes...)
-	mustAcquire(t, c, acquireK)
-	if _, err := c.Acquire(timeoutContext(t, long), acquireK); lease.CodeOf(err) != lease.CodeHeld {
-		t.Errorf("second Acquire = %v, want LEASE_HELD", err)
-	}
-	// 26 is the length of a crypto/rand.Text.
-	if ids := nodes[0].ids; len(ids[0]) < 26 || ids[0] == ids[1] {
-		t.Errorf("request IDs = %q, want two distinct random IDs", ids)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		nodes, _ := startCluster(t, 1)
+		c := dial(t, nodes...)
+		mustAcquire(t, c, acquireK)
+		if _, err := c.Acquire(timeoutContext(t, long), acquireK); lease.CodeOf(err) != lease.CodeHeld {
+			t.Errorf("second Acquire = %v, want LEASE_HELD", err)
+		}
+		// 26 is the length of a crypto/rand.Text.
+		if ids := nodes[0].ids; len(ids[0]) < 26 || ids[0] == ids[1] {
+			t.Errorf("request IDs = %q, want two distinct random IDs", ids)
+		}
+	})
 }
 
 // The response to a grant is lost, and the lease expires before the retry, which therefore gets LEASE_LOST. The client
 // starts over with a new request ID, unless the caller chose the ID.
 func TestAcquireUsesNewRequestIDAfterGrantExpired(t *testing.T) {
-	checkIDs := randomtest.Predict(t)
-	nodes, clock := startCluster(t, 1)
-	c := dial(t, nodes...)
-	loseResponses(nodes[0], 1, func() { clock.Advance(2 * time.Second) })
-	if a := mustAcquire(t, c, acquireK); a.Record.Epoch != 2 || !a.Changed {
-		t.Errorf("Acquire = %+v, want a second grant", a)
-	}
-	if ids := nodes[0].ids; len(ids) != 3 || ids[1] != ids[0] || ids[2] == ids[0] {
-		t.Errorf("request IDs = %q, want one ID twice and then a new one", ids)
-	}
-	checkIDs(2, nodes[0].ids)
+	synctest.Test(t, func(t *testing.T) {
+		checkIDs := randomtest.Predict(t)
+		nodes, clock := startCluster(t, 1)
+		c := dial(t, nodes...)
+		loseResponses(nodes[0], 1, func() { clock.Advance(2 * time.Second) })
+		if a := mustAcquire(t, c, acquireK); a.Record.Epoch != 2 || !a.Changed {
+			t.Errorf("Acquire = %+v, want a second grant", a)
+		}
+		if ids := nodes[0].ids; len(ids) != 3 || ids[1] != ids[0] || ids[2] == ids[0] {
+			t.Errorf("request IDs = %q, want one ID twice and then a new one", ids)
+		}
+		checkIDs(2, nodes[0].ids)
 
-	own := lease.AcquireRequest{Key: "k2", Owner: "o", TTL: time.Second, RequestID: "mine"}
-	loseResponses(nodes[0], 1, func() { clock.Advance(2 * time.Second) })
-	if _, err := c.Acquire(timeoutContext(t, long), own); lease.CodeOf(err) != lease.CodeLost {
-		t.Errorf("Acquire with an explicit request ID = %v, want LEASE_LOST", err)
-	}
+		own := lease.AcquireRequest{Key: "k2", Owner: "o", TTL: time.Second, RequestID: "mine"}
+		loseResponses(nodes[0], 1, func() { clock.Advance(2 * time.Second) })
+		if _, err := c.Acquire(timeoutContext(t, long), own); lease.CodeOf(err) != lease.CodeLost {
+			t.Errorf("Acquire with an explicit request ID = %v, want LEASE_LOST", err)
+		}
+	})
 }
 
 // LEASE_LOST on the very first attempt cannot be about a grant that this call has missed, so it is final.
 func TestAcquireRetriesLossOnlyAfterUnknownOutcome(t *testing.T) {
-	nodes, _ := startCluster(t, 1)
-	nodes[0].fault = func(context.Context, int, serveCall) (any, error) {
-		return nil, wire.StatusOf(&lease.LostError{Record: lease.Record{Key: "k"}}, wire.Leader{}).Err()
-	}
-	_, err := dial(t, nodes...).Acquire(timeoutContext(t, long), acquireK)
-	if lease.CodeOf(err) != lease.CodeLost || nodes[0].count() != 1 {
-		t.Errorf("Acquire = %v after %d calls, want LEASE_LOST after 1", err, nodes[0].count())
-	}
+	synctest.Test(t, func(t *testing.T) {
+		nodes, _ := startCluster(t, 1)
+		nodes[0].fault = func(context.Context, int, serveCall) (any, error) {
+			return nil, wire.StatusOf(&lease.LostError{Record: lease.Record{Key: "k"}}, wire.Leader{}).Err()
+		}
+		_, err := dial(t, nodes...).Acquire(timeoutContext(t, long), acquireK)
+		if lease.CodeOf(err) != lease.CodeLost || nodes[0].count() != 1 {
+			t.Errorf("Acquire = %v after %d calls, want LEASE_LOST after 1", err, nodes[0].count())
+		}
+	})
 }
 
 // The response to the first attempt of each call is lost. The retry must still return a definite result.
 func TestRetryResolvesUnknownOutcome(t *testing.T) {
-	nodes, clock := startCluster(t, 1)
-	c := dial(t, nodes...)
-	mustAcquire(t, c, acquireK)
-	renew := lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: time.Second}
-	release := lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 1}
+	synctest.Test(t, func(t *testing.T) {
+		nodes, clock := startCluster(t, 1)
+		c := dial(t, nodes...)
+		mustAcquire(t, c, acquireK)
+		renew := lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: time.Second}
+		release := lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 1}
 
-	loseResponses(nodes[0], 1, noop)
-	if _, err := c.Renew(timeoutContext(t, long), renew); err != nil {
-		t.Errorf("renew: %v", err)
-	}
-	loseResponses(nodes[0], 1, noop)
-	if _, err := c.Forget(timeoutContext(t, long), lease.ForgetRequest{Key: release.Key, Owner: release.Owner, Epoch: release.Epoch}); err != nil {
-		t.Errorf("forget: %v", err)
-	}
-	loseResponses(nodes[0], 1, noop)
-	if a, err := c.Release(timeoutContext(t, long), release); err != nil || a.Changed {
-		t.Errorf("retried Release = %+v, %v, want success without a change", a, err)
-	}
-	loseResponses(nodes[0], 1, func() { clock.Advance(time.Minute) })
-	if _, err := c.Renew(timeoutContext(t, long), renew); lease.CodeOf(err) != lease.CodeLost {
-		t.Errorf("Renew of an ended lease = %v, want LEASE_LOST", err)
-	}
+		loseResponses(nodes[0], 1, noop)
+		if _, err := c.Renew(timeoutContext(t, long), renew); err != nil {
+			t.Errorf("renew: %v", err)
+		}
+		loseResponses(nodes[0], 1, noop)
+		if _, err := c.Forget(timeoutContext(t, long), lease.ForgetRequest{Key: release.Key, Owner: release.Owner, Epoch: release.Epoch}); err != nil {
+			t.Errorf("forget: %v", err)
+		}
+		loseResponses(nodes[0], 1, noop)
+		if a, err := c.Release(timeoutContext(t, long), release); err != nil || a.Changed {
+			t.Errorf("retried Release = %+v, %v, want success without a change", a, err)
+		}
+		loseResponses(nodes[0], 1, func() { clock.Advance(time.Minute) })
+		if _, err := c.Renew(timeoutContext(t, long), renew); lease.CodeOf(err) != lease.CodeLost {
+			t.Errorf("Renew of an ended lease = %v, want LEASE_LOST", err)
+		}
+	})
 }
 
 // operations returns a call of each store method, by the name with which its errors begin (apart from " stale"). To get
@@ -259,36 +269,40 @@ func TestCallRejectedByAllNodesIsUnavailable(t *testing.T) {
 }
 
 func TestClientRetriesDuringElection(t *testing.T) {
-	nodes, _ := startCluster(t, 3)
-	for _, n := range nodes {
-		n.fault = func(_ context.Context, call int, serve serveCall) (any, error) {
-			if call <= 2 {
-				return nil, wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
+	synctest.Test(t, func(t *testing.T) {
+		nodes, _ := startCluster(t, 3)
+		for _, n := range nodes {
+			n.fault = func(_ context.Context, call int, serve serveCall) (any, error) {
+				if call <= 2 {
+					return nil, wire.StatusOf(lease.ErrUnavailable, wire.Leader{}).Err()
+				}
+				return serve()
 			}
-			return serve()
 		}
-	}
-	mustAcquire(t, dial(t, nodes...), acquireK)
+		mustAcquire(t, dial(t, nodes...), acquireK)
+	})
 }
 
 func TestCanceledCallReturnsImmediately(t *testing.T) {
-	nodes, _ := startCluster(t, 1)
-	reached := make(chan struct{})
-	nodes[0].fault = func(ctx context.Context, _ int, _ serveCall) (any, error) {
-		close(reached)
-		<-ctx.Done()
-		return nil, ctx.Err()
-	}
-	ctx, cancel := context.WithCancel(timeoutContext(t, long))
-	go func() { <-reached; cancel() }()
-	_, err := dial(t, nodes...).Acquire(ctx, acquireK)
-	if !errors.Is(err, lease.ErrOutcomeUnknown) || !errors.Is(err, context.Canceled) {
-		t.Errorf("Acquire canceled after sending = %v, want ErrOutcomeUnknown and Canceled", err)
-	}
-	_, err = dial(t, nodes...).Acquire(ctx, acquireK)
-	if !errors.Is(err, lease.ErrUnavailable) || !errors.Is(err, context.Canceled) || errors.Is(err, lease.ErrOutcomeUnknown) {
-		t.Errorf("Acquire canceled before sending = %v, want only ErrUnavailable and Canceled", err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		nodes, _ := startCluster(t, 1)
+		reached := make(chan struct{})
+		nodes[0].fault = func(ctx context.Context, _ int, _ serveCall) (any, error) {
+			close(reached)
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
+		ctx, cancel := context.WithCancel(timeoutContext(t, long))
+		go func() { <-reached; cancel() }()
+		_, err := dial(t, nodes...).Acquire(ctx, acquireK)
+		if !errors.Is(err, lease.ErrOutcomeUnknown) || !errors.Is(err, context.Canceled) {
+			t.Errorf("Acquire canceled after sending = %v, want ErrOutcomeUnknown and Canceled", err)
+		}
+		_, err = dial(t, nodes...).Acquire(ctx, acquireK)
+		if !errors.Is(err, lease.ErrUnavailable) || !errors.Is(err, context.Canceled) || errors.Is(err, lease.ErrOutcomeUnknown) {
+			t.Errorf("Acquire canceled before sending = %v, want only ErrUnavailable and Canceled", err)
+		}
+	})
 }
 
 // Attempt 1 is granted without a response, and expires. Attempt 2 learns of that, and all later ones are told
@@ -317,115 +331,123 @@ func TestUnknownOutcomeSurvivesNewRequestID(t *testing.T) {
 // Each outcome must be at the position of its request, even among invalid ones: a blank owner, and a TTL that is not a
 // whole number of milliseconds. An empty code means success.
 func TestBatchRenewPreservesOrder(t *testing.T) {
-	nodes, _ := startCluster(t, 1)
-	c := dial(t, nodes...)
-	mustAcquire(t, c, acquireK)
-	good := lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: time.Second}
-	lost := good
-	invalid := good
-	fraction := good
-	lost.Epoch = 7
-	invalid.Owner = " "
-	fraction.TTL = time.Second + 1
-	loseResponses(nodes[0], 1, noop)
-	outcomes, err := c.BatchRenew(timeoutContext(t, long), []lease.RenewRequest{invalid, good, fraction, lost, good})
-	require.NoError(t, err)
-	var got []lease.Code
-	for _, o := range outcomes {
-		got = append(got, lease.CodeOf(o.Err))
-	}
-	if want := []lease.Code{lease.CodeInvalid, "", lease.CodeInvalid, lease.CodeLost, ""}; !slices.Equal(got, want) {
-		t.Errorf("BatchRenew codes = %q, want %q", got, want)
-	}
-	var ttl *lease.InvalidError
-	if !errors.As(outcomes[2].Err, &ttl) || ttl.Field != "ttl" {
-		t.Errorf("renewal with a fractional TTL = %v, want an InvalidError for ttl", outcomes[2].Err)
-	}
-	if _, err := c.BatchRenew(timeoutContext(t, long), make([]lease.RenewRequest, lease.MaxBatchRenew+1)); lease.CodeOf(err) != lease.CodeInvalid {
-		t.Errorf("oversized BatchRenew = %v, want INVALID", err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		nodes, _ := startCluster(t, 1)
+		c := dial(t, nodes...)
+		mustAcquire(t, c, acquireK)
+		good := lease.RenewRequest{Key: "k", Owner: "o", Epoch: 1, TTL: time.Second}
+		lost := good
+		invalid := good
+		fraction := good
+		lost.Epoch = 7
+		invalid.Owner = " "
+		fraction.TTL = time.Second + 1
+		loseResponses(nodes[0], 1, noop)
+		outcomes, err := c.BatchRenew(timeoutContext(t, long), []lease.RenewRequest{invalid, good, fraction, lost, good})
+		require.NoError(t, err)
+		var got []lease.Code
+		for _, o := range outcomes {
+			got = append(got, lease.CodeOf(o.Err))
+		}
+		if want := []lease.Code{lease.CodeInvalid, "", lease.CodeInvalid, lease.CodeLost, ""}; !slices.Equal(got, want) {
+			t.Errorf("BatchRenew codes = %q, want %q", got, want)
+		}
+		var ttl *lease.InvalidError
+		if !errors.As(outcomes[2].Err, &ttl) || ttl.Field != "ttl" {
+			t.Errorf("renewal with a fractional TTL = %v, want an InvalidError for ttl", outcomes[2].Err)
+		}
+		if _, err := c.BatchRenew(timeoutContext(t, long), make([]lease.RenewRequest, lease.MaxBatchRenew+1)); lease.CodeOf(err) != lease.CodeInvalid {
+			t.Errorf("oversized BatchRenew = %v, want INVALID", err)
+		}
+	})
 }
 
 // As above, for releases. One that names a successor in To is invalid in a batch.
 func TestBatchReleaseRetriesAndPreservesOrder(t *testing.T) {
-	nodes, _ := startCluster(t, 1)
-	c := dial(t, nodes...)
-	mustAcquire(t, c, acquireK)
-	good := lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 1}
-	lost := good
-	invalid := good
-	named := good
-	lost.Epoch = 7
-	invalid.Owner = " "
-	named.To = "b"
-	loseResponses(nodes[0], 1, noop)
-	outcomes, err := c.BatchRelease(timeoutContext(t, long), []lease.ReleaseRequest{invalid, good, named, lost, good})
-	require.NoError(t, err)
-	var got []lease.Code
-	for _, o := range outcomes {
-		got = append(got, lease.CodeOf(o.Err))
-	}
-	if want := []lease.Code{lease.CodeInvalid, "", lease.CodeInvalid, lease.CodeLost, ""}; !slices.Equal(got, want) {
-		t.Errorf("BatchRelease codes = %q, want %q", got, want)
-	}
-	if _, err := c.BatchRelease(timeoutContext(t, long), make([]lease.ReleaseRequest, lease.MaxBatchRelease+1)); lease.CodeOf(err) != lease.CodeInvalid {
-		t.Errorf("oversized BatchRelease = %v, want INVALID", err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		nodes, _ := startCluster(t, 1)
+		c := dial(t, nodes...)
+		mustAcquire(t, c, acquireK)
+		good := lease.ReleaseRequest{Key: "k", Owner: "o", Epoch: 1}
+		lost := good
+		invalid := good
+		named := good
+		lost.Epoch = 7
+		invalid.Owner = " "
+		named.To = "b"
+		loseResponses(nodes[0], 1, noop)
+		outcomes, err := c.BatchRelease(timeoutContext(t, long), []lease.ReleaseRequest{invalid, good, named, lost, good})
+		require.NoError(t, err)
+		var got []lease.Code
+		for _, o := range outcomes {
+			got = append(got, lease.CodeOf(o.Err))
+		}
+		if want := []lease.Code{lease.CodeInvalid, "", lease.CodeInvalid, lease.CodeLost, ""}; !slices.Equal(got, want) {
+			t.Errorf("BatchRelease codes = %q, want %q", got, want)
+		}
+		if _, err := c.BatchRelease(timeoutContext(t, long), make([]lease.ReleaseRequest, lease.MaxBatchRelease+1)); lease.CodeOf(err) != lease.CodeInvalid {
+			t.Errorf("oversized BatchRelease = %v, want INVALID", err)
+		}
+	})
 }
 
 // The node empties a grant, gives a read a negative remaining time, and drops the results of a batch. A mutation may
 // have been applied all the same, so its outcome is unknown.
 func TestMalformedResponsesAreErrors(t *testing.T) {
-	nodes, _ := startCluster(t, 1)
-	c := dial(t, nodes...)
-	nodes[0].fault = func(_ context.Context, _ int, serve serveCall) (any, error) {
-		resp, err := serve()
-		switch r := resp.(type) {
-		case *leasepb.Result:
-			if r.GetChanged() {
-				r.Reset()
-			} else {
-				r.RemainingMs = -1
+	synctest.Test(t, func(t *testing.T) {
+		nodes, _ := startCluster(t, 1)
+		c := dial(t, nodes...)
+		nodes[0].fault = func(_ context.Context, _ int, serve serveCall) (any, error) {
+			resp, err := serve()
+			switch r := resp.(type) {
+			case *leasepb.Result:
+				if r.GetChanged() {
+					r.Reset()
+				} else {
+					r.RemainingMs = -1
+				}
+			case *leasepb.BatchResponse:
+				r.Results = nil
 			}
-		case *leasepb.BatchResponse:
-			r.Results = nil
+			return resp, err
 		}
-		return resp, err
-	}
-	for name, want := range map[string]lease.Code{
-		"get":              lease.CodeUnavailable,
-		"acquire":          lease.CodeOutcomeUnknown,
-		"renew 1 leases":   lease.CodeOutcomeUnknown,
-		"release 1 leases": lease.CodeOutcomeUnknown,
-	} {
-		if err := operations(c)[name](timeoutContext(t, long)); lease.CodeOf(err) != want {
-			t.Errorf("%s = %v, want %s", name, err, want)
+		for name, want := range map[string]lease.Code{
+			"get":              lease.CodeUnavailable,
+			"acquire":          lease.CodeOutcomeUnknown,
+			"renew 1 leases":   lease.CodeOutcomeUnknown,
+			"release 1 leases": lease.CodeOutcomeUnknown,
+		} {
+			if err := operations(c)[name](timeoutContext(t, long)); lease.CodeOf(err) != want {
+				t.Errorf("%s = %v, want %s", name, err, want)
+			}
 		}
-	}
+	})
 }
 
 // Protobuf cannot encode invalid UTF-8. That must not look like an outage, or fail a whole batch.
 func TestInvalidUTF8IsNotSent(t *testing.T) {
-	nodes, _ := startCluster(t, 1)
-	c := dial(t, nodes...)
-	ctx := timeoutContext(t, long)
-	wantInvalid := func(err error, field string) {
-		t.Helper()
-		var invalid *lease.InvalidError
-		require.ErrorAs(t, err, &invalid)
-		require.Equal(t, field, invalid.Field)
-	}
-	_, err := c.List(ctx, lease.ListRequest{Prefix: "\xc3"})
-	wantInvalid(err, "prefix")
-	_, err = c.Evict(ctx, lease.EvictRequest{Key: "k", Epoch: 1, By: "\xff"})
-	wantInvalid(err, "by")
-	_, err = c.RenewSession(ctx, lease.RenewSessionRequest{Session: 1, Owner: "\xff"})
-	wantInvalid(err, "owner")
+	synctest.Test(t, func(t *testing.T) {
+		nodes, _ := startCluster(t, 1)
+		c := dial(t, nodes...)
+		ctx := timeoutContext(t, long)
+		wantInvalid := func(err error, field string) {
+			t.Helper()
+			var invalid *lease.InvalidError
+			require.ErrorAs(t, err, &invalid)
+			require.Equal(t, field, invalid.Field)
+		}
+		_, err := c.List(ctx, lease.ListRequest{Prefix: "\xc3"})
+		wantInvalid(err, "prefix")
+		_, err = c.Evict(ctx, lease.EvictRequest{Key: "k", Epoch: 1, By: "\xff"})
+		wantInvalid(err, "by")
+		_, err = c.RenewSession(ctx, lease.RenewSessionRequest{Session: 1, Owner: "\xff"})
+		wantInvalid(err, "owner")
 
-	granted, err := c.Acquire(ctx, lease.AcquireRequest{Key: "valid", Owner: "o", TTL: time.Hour})
-	require.NoError(t, err)
-	outcomes, err := c.BatchRelease(ctx, []lease.ReleaseRequest{{Key: "k", Owner: "\xff", Epoch: 1}, {Key: "valid", Owner: "o", Epoch: granted.Record.Epoch}})
-	require.NoError(t, err)
-	wantInvalid(outcomes[0].Err, "owner")
-	require.NoError(t, outcomes[1].Err)
+		granted, err := c.Acquire(ctx, lease.AcquireRequest{Key: "valid", Owner: "o", TTL: time.Hour})
+		require.NoError(t, err)
+		outcomes, err := c.BatchRelease(ctx, []lease.ReleaseRequest{{Key: "k", Owner: "\xff", Epoch: 1}, {Key: "valid", Owner: "o", Epoch: granted.Record.Epoch}})
+		require.NoError(t, err)
+		wantInvalid(outcomes[0].Err, "owner")
+		require.NoError(t, outcomes[1].Err)
+	})
 }

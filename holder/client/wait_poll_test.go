@@ -29,22 +29,24 @@ import (
 // The first long poll returns "held" immediately, as it does if the short poll arrives late and replaces it. The client
 // must send the second long poll early, to keep its place in the queue.
 func TestWaitReplacesSupersededPollPromptly(t *testing.T) {
-	node, store := liveNode(t)
-	secondLongPollArrived := make(chan struct{})
-	polls := pollOrder{node: node}
-	node.fault = func(_ context.Context, n int, serve serveCall) (any, error) {
-		switch polls.rank(n) {
-		case firstLongPoll:
-			return failCall(&lease.HeldError{
-				Record:        lease.Record{Key: "k", Owner: "first", Epoch: 1},
-				QueuePosition: 1,
-			})
-		case secondLongPoll:
-			close(secondLongPollArrived)
+	synctest.Test(t, func(t *testing.T) {
+		node, store := liveNode(t)
+		secondLongPollArrived := make(chan struct{})
+		polls := pollOrder{node: node}
+		node.fault = func(_ context.Context, n int, serve serveCall) (any, error) {
+			switch polls.rank(n) {
+			case firstLongPoll:
+				return failCall(&lease.HeldError{
+					Record:        lease.Record{Key: "k", Owner: "first", Epoch: 1},
+					QueuePosition: 1,
+				})
+			case secondLongPoll:
+				close(secondLongPollArrived)
+			}
+			return serve()
 		}
-		return serve()
-	}
-	wantEarlyPoll(t, dial(t, node), store, secondLongPollArrived)
+		wantEarlyPoll(t, dial(t, node), store, secondLongPollArrived)
+	})
 }
 
 // pollOrder identifies the polls that a node receives. The number of a call is not enough, because polls use separate
@@ -99,36 +101,38 @@ func wantEarlyPoll(t *testing.T, client *client.Client, store lease.Store, pollA
 // Here the short poll fails that way while the first long poll hangs. The wait must poll with a new ID immediately,
 // without waiting for the long poll.
 func TestWaitSwitchesRequestIDPromptly(t *testing.T) {
-	checkIDs := randomtest.Predict(t)
-	node, store := liveNode(t)
-	firstLongPollArrived := make(chan struct{})
-	secondLongPollArrived := make(chan struct{})
-	polls := pollOrder{node: node}
-	var reportedLost atomic.Bool
-	node.fault = func(ctx context.Context, n int, serve serveCall) (any, error) {
-		switch polls.rank(n) {
-		case shortPoll:
-			hasNewID := reportedLost.Swap(true) // the new ID begins with a short poll too
-			if hasNewID {
-				break
+	synctest.Test(t, func(t *testing.T) {
+		checkIDs := randomtest.Predict(t)
+		node, store := liveNode(t)
+		firstLongPollArrived := make(chan struct{})
+		secondLongPollArrived := make(chan struct{})
+		polls := pollOrder{node: node}
+		var reportedLost atomic.Bool
+		node.fault = func(ctx context.Context, n int, serve serveCall) (any, error) {
+			switch polls.rank(n) {
+			case shortPoll:
+				hasNewID := reportedLost.Swap(true) // the new ID begins with a short poll too
+				if hasNewID {
+					break
+				}
+				<-firstLongPollArrived
+				return failCall(&lease.LostError{Record: lease.Record{Key: "k", Owner: "first", Epoch: 1}})
+			case firstLongPoll:
+				close(firstLongPollArrived)
+				<-ctx.Done()
+				return nil, ctx.Err()
+			case secondLongPoll:
+				close(secondLongPollArrived)
 			}
-			<-firstLongPollArrived
-			return failCall(&lease.LostError{Record: lease.Record{Key: "k", Owner: "first", Epoch: 1}})
-		case firstLongPoll:
-			close(firstLongPollArrived)
-			<-ctx.Done()
-			return nil, ctx.Err()
-		case secondLongPoll:
-			close(secondLongPollArrived)
+			return serve()
 		}
-		return serve()
-	}
-	wantEarlyPoll(t, dial(t, node), store, secondLongPollArrived)
-	node.set(func() {
-		if ids := node.ids; len(ids) < 3 || ids[0] != ids[1] || ids[2] == ids[0] {
-			t.Errorf("request IDs = %q, want one ID twice and then a new one", ids)
-		}
-		checkIDs(2, node.ids)
+		wantEarlyPoll(t, dial(t, node), store, secondLongPollArrived)
+		node.set(func() {
+			if ids := node.ids; len(ids) < 3 || ids[0] != ids[1] || ids[2] == ids[0] {
+				t.Errorf("request IDs = %q, want one ID twice and then a new one", ids)
+			}
+			checkIDs(2, node.ids)
+		})
 	})
 }
 

@@ -185,42 +185,44 @@ func TestWaitCancellationReportsPollFailure(t *testing.T) {
 // The wait is queued at node a, which then stops. Node b responds "lost" to the first request ID that it sees,
 // and serves any other.
 func TestWaitSurvivesLeaderChange(t *testing.T) {
-	store := liveStore(t)
-	a := startNode(t, "a", store)
-	b := startNode(t, "b", store)
-	b.leader = a.leader
-	queued := make(chan struct{}, 8)
-	onAttempt := protocol.WaitObserver(func(lease.HeldError) { queued <- struct{}{} })
-	var newID atomic.Bool
-	b.fault = func(_ context.Context, n int, serve serveCall) (any, error) {
-		var hasFirstID bool
-		b.set(func() { hasFirstID = b.ids[n-1] == b.ids[0] })
-		if hasFirstID { // two polls with that ID may be in flight, and both must fail
-			return failCall(&lease.LostError{Record: lease.Record{Key: "k", Owner: "o", Epoch: 1}})
-		}
-		newID.Store(true)
-		return serve()
-	}
-	done := make(chan error, 1)
-	go func() {
-		req := lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long, OnAttempt: onAttempt}
-		result, err := dial(t, a, b).Acquire(timeoutContext(t, long), req)
-		if err == nil && result.Record.Epoch != 2 {
-			err = errors.New("granted at the wrong epoch")
-		}
-		done <- err
-	}()
-	<-queued
-	b.set(func() { b.leader.ID, b.leader.APIAddr = "b", b.addr })
-	a.server.Stop()
-	polltest.Eventually(t, long, "a poll has a new request id", newID.Load)
-	releaseFirst(t, store)
-	require.NoError(t, <-done)
-	a.set(func() {
-		b.set(func() {
-			if b.ids[0] != a.ids[0] {
-				t.Errorf("request IDs = %q, then %q, want the same ID across the leader change", a.ids, b.ids)
+	synctest.Test(t, func(t *testing.T) {
+		store := liveStore(t)
+		a := startNode(t, "a", store)
+		b := startNode(t, "b", store)
+		b.leader = a.leader
+		queued := make(chan struct{}, 8)
+		onAttempt := protocol.WaitObserver(func(lease.HeldError) { queued <- struct{}{} })
+		var newID atomic.Bool
+		b.fault = func(_ context.Context, n int, serve serveCall) (any, error) {
+			var hasFirstID bool
+			b.set(func() { hasFirstID = b.ids[n-1] == b.ids[0] })
+			if hasFirstID { // two polls with that ID may be in flight, and both must fail
+				return failCall(&lease.LostError{Record: lease.Record{Key: "k", Owner: "o", Epoch: 1}})
 			}
+			newID.Store(true)
+			return serve()
+		}
+		done := make(chan error, 1)
+		go func() {
+			req := lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: long, OnAttempt: onAttempt}
+			result, err := dial(t, a, b).Acquire(timeoutContext(t, long), req)
+			if err == nil && result.Record.Epoch != 2 {
+				err = errors.New("granted at the wrong epoch")
+			}
+			done <- err
+		}()
+		<-queued
+		b.set(func() { b.leader.ID, b.leader.APIAddr = "b", b.addr })
+		a.server.Stop()
+		polltest.Eventually(t, long, "a poll has a new request id", newID.Load)
+		releaseFirst(t, store)
+		require.NoError(t, <-done)
+		a.set(func() {
+			b.set(func() {
+				if b.ids[0] != a.ids[0] {
+					t.Errorf("request IDs = %q, then %q, want the same ID across the leader change", a.ids, b.ids)
+				}
+			})
 		})
 	})
 }
@@ -228,52 +230,56 @@ func TestWaitSurvivesLeaderChange(t *testing.T) {
 // The first poll hangs, and the node is unavailable until after the wait of 1 s is over. The client must then settle
 // the outcome with an ordinary acquire, instead of waiting for that poll until ctx ends.
 func TestWaitEndsOnTimeDespiteHangingPoll(t *testing.T) {
-	node, _ := liveNode(t)
-	began := time.Now()
-	node.fault = func(ctx context.Context, n int, serve serveCall) (any, error) {
-		switch {
-		case n == 1: // the leader never responds
-			<-ctx.Done()
-			return nil, ctx.Err()
-		case time.Since(began) < 2*time.Second:
-			return failCall(lease.ErrUnavailable)
+	synctest.Test(t, func(t *testing.T) {
+		node, _ := liveNode(t)
+		began := time.Now()
+		node.fault = func(ctx context.Context, n int, serve serveCall) (any, error) {
+			switch {
+			case n == 1: // the leader never responds
+				<-ctx.Done()
+				return nil, ctx.Err()
+			case time.Since(began) < 2*time.Second:
+				return failCall(lease.ErrUnavailable)
+			}
+			return serve()
 		}
-		return serve()
-	}
-	ctx := timeoutContext(t, long)
-	req := lease.AcquireRequest{Key: "k", Owner: "o", TTL: 10 * time.Second, Wait: time.Second}
-	_, err := dial(t, node).Acquire(ctx, req)
-	if lease.CodeOf(err) != lease.CodeHeld || ctx.Err() != nil {
-		t.Errorf("Acquire took %v and returned %v, want LEASE_HELD before the deadline", time.Since(began), err)
-	}
+		ctx := timeoutContext(t, long)
+		req := lease.AcquireRequest{Key: "k", Owner: "o", TTL: 10 * time.Second, Wait: time.Second}
+		_, err := dial(t, node).Acquire(ctx, req)
+		if lease.CodeOf(err) != lease.CodeHeld || ctx.Err() != nil {
+			t.Errorf("Acquire took %v and returned %v, want LEASE_HELD before the deadline", time.Since(began), err)
+		}
+	})
 }
 
 // With more waiters than a connection has streams, all are queued and other calls still succeed.
 func TestPollsDoNotBlockOtherCalls(t *testing.T) {
-	node, _ := liveNode(t)
-	client := dial(t, node)
-	ctx, cancel := context.WithCancel(t.Context())
-	var queued, wg sync.WaitGroup
-	for i := range maxStreams + 50 {
-		queued.Add(1)
-		wg.Go(func() {
-			var once sync.Once
-			onAttempt := protocol.WaitObserver(func(lease.HeldError) { once.Do(queued.Done) })
-			req := lease.AcquireRequest{
-				Key:       "k",
-				Owner:     strings.Repeat("o", i%200+1),
-				TTL:       time.Minute,
-				Wait:      long,
-				OnAttempt: onAttempt,
-			}
-			_, _ = client.Acquire(ctx, req)
-			once.Do(queued.Done)
-		})
-	}
-	queued.Wait()
-	mustAcquire(t, client, lease.AcquireRequest{Key: "another", Owner: "o", TTL: time.Minute})
-	cancel()
-	wg.Wait()
+	synctest.Test(t, func(t *testing.T) {
+		node, _ := liveNode(t)
+		client := dial(t, node)
+		ctx, cancel := context.WithCancel(t.Context())
+		var queued, wg sync.WaitGroup
+		for i := range maxStreams + 50 {
+			queued.Add(1)
+			wg.Go(func() {
+				var once sync.Once
+				onAttempt := protocol.WaitObserver(func(lease.HeldError) { once.Do(queued.Done) })
+				req := lease.AcquireRequest{
+					Key:       "k",
+					Owner:     strings.Repeat("o", i%200+1),
+					TTL:       time.Minute,
+					Wait:      long,
+					OnAttempt: onAttempt,
+				}
+				_, _ = client.Acquire(ctx, req)
+				once.Do(queued.Done)
+			})
+		}
+		queued.Wait()
+		mustAcquire(t, client, lease.AcquireRequest{Key: "another", Owner: "o", TTL: time.Minute})
+		cancel()
+		wg.Wait()
+	})
 }
 
 // The machine is suspended for 20 s while a grant is on its way: the client's clock advances, but Go's timers do not.
@@ -285,33 +291,35 @@ func TestWaitMeasuresRemainingOnClientClock(t *testing.T) {
 	const slept = 20 * time.Second
 	for name, wait := range map[string]time.Duration{"poll": long, "final attempt": time.Millisecond} {
 		t.Run(name, func(t *testing.T) {
-			node, store := liveNode(t)
-			clock := leasetest.NewManualClock(time.Now())
-			usesFinalAttempt := wait != long
-			var granted sync.Once
-			node.fault = func(_ context.Context, n int, serve serveCall) (any, error) {
-				if usesFinalAttempt && n == 1 {
-					time.Sleep(10 * time.Millisecond)
-					releaseFirst(t, store)
-					return failCall(lease.ErrUnavailable)
+			synctest.Test(t, func(t *testing.T) {
+				node, store := liveNode(t)
+				clock := leasetest.NewManualClock(time.Now())
+				usesFinalAttempt := wait != long
+				var granted sync.Once
+				node.fault = func(_ context.Context, n int, serve serveCall) (any, error) {
+					if usesFinalAttempt && n == 1 {
+						time.Sleep(10 * time.Millisecond)
+						releaseFirst(t, store)
+						return failCall(lease.ErrUnavailable)
+					}
+					resp, err := serve()
+					if err == nil {
+						granted.Do(func() { clock.Advance(slept) })
+					}
+					return resp, err
 				}
-				resp, err := serve()
-				if err == nil {
-					granted.Do(func() { clock.Advance(slept) })
+				if !usesFinalAttempt {
+					time.AfterFunc(50*time.Millisecond, func() { releaseFirst(t, store) })
 				}
-				return resp, err
-			}
-			if !usesFinalAttempt {
-				time.AfterFunc(50*time.Millisecond, func() { releaseFirst(t, store) })
-			}
-			client, err := client.Dial([]string{node.addr}, rarelyHedge(), client.WithClock(clock))
-			require.NoError(t, err)
-			defer client.Close()
-			req := lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: wait}
-			result, err := client.Acquire(timeoutContext(t, long), req)
-			require.NoError(t, err)
-			assert.LessOrEqual(t, result.Remaining, req.TTL-slept)
-			assert.GreaterOrEqual(t, result.Remaining, req.TTL-slept-time.Second)
+				client, err := client.Dial([]string{node.addr}, rarelyHedge(), inMemory(), client.WithClock(clock))
+				require.NoError(t, err)
+				defer client.Close()
+				req := lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: wait}
+				result, err := client.Acquire(timeoutContext(t, long), req)
+				require.NoError(t, err)
+				assert.LessOrEqual(t, result.Remaining, req.TTL-slept)
+				assert.GreaterOrEqual(t, result.Remaining, req.TTL-slept-time.Second)
+			})
 		})
 	}
 }
