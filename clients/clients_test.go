@@ -3,14 +3,16 @@
 package clients_test
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"regexp"
 	"syscall"
 	"testing"
 
+	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/proctest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 var programs proctest.Binaries
@@ -46,12 +48,11 @@ func groupCommand(t *testing.T, path string, args ...string) *exec.Cmd {
 }
 
 func TestTypeScript(t *testing.T) {
-	longParallel(t)
-	files, err := filepath.Glob("typescript/test/*.test.js")
-	if err != nil || len(files) == 0 {
-		t.Fatalf("no tests: %v", err)
-	}
-	args := append([]string{"--test", "--test-concurrency=1", "--test-timeout=300000", "--test-reporter=spec"}, files...)
+	t.Parallel()
+	const simulated = "{addresses,budget,cancel,model,retries,session,tenant}" // these use no real clock
+	timeout := fmt.Sprint("--test-timeout=", polltest.Limit().Milliseconds())
+	files := "typescript/test/" + testsize.Pick("*", simulated) + ".test.js"
+	args := []string{"--test", "--test-concurrency=1", timeout, "--test-reporter=spec", files}
 	cmd := nodeCommand(t, args...)
 	cmd.Env = append(os.Environ(), "LEASENODE_PROGRAM="+programs.Leasenode(t))
 	runSuite(t, cmd, nodeComplete)

@@ -23,7 +23,9 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/test/clustertest"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/proctest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -58,6 +60,8 @@ func nodeCommand(t *testing.T, args ...string) *exec.Cmd {
 
 type driverConfig struct {
 	TTLMs int64 `json:"ttl_ms,omitempty"`
+	// TimeoutMs limits each call, and the shutdown. start sets it.
+	TimeoutMs int64 `json:"timeout_ms"`
 	// Relays maps node addresses to the relays (the test's proxies) that the Go driver dials instead. Otherwise the
 	// driver would bypass them once it learns the leader's address, which a relay cannot rewrite in gRPC's binary
 	// errors.
@@ -113,6 +117,8 @@ func (l language) start(t *testing.T, config driverConfig, clusters ...*clustert
 			config.endpoints = append(config.endpoints, node.APIAddr)
 		}
 	}
+	// Some long scenarios wait for a call to time out, after the default of TypeScript and Python.
+	config.TimeoutMs = testsize.Pick(10*time.Second, polltest.Limit()).Milliseconds()
 	argument, err := json.Marshal(config)
 	require.NoError(t, err)
 	cmd := l.command(t)
@@ -147,7 +153,7 @@ func (d *driver) send(request driverRequest) {
 
 func (d *driver) next() (event driverEvent) {
 	d.t.Helper()
-	require.NoError(d.t, d.stdout.SetReadDeadline(time.Now().Add(clustertest.Timeout)))
+	require.NoError(d.t, d.stdout.SetReadDeadline(time.Now().Add(polltest.Limit())))
 	require.NoError(d.t, d.events.Decode(&event), "next event")
 	return event
 }
@@ -163,7 +169,7 @@ func (d *driver) expect(name string) driverEvent {
 // await skips events until one has the name.
 func (d *driver) await(name string) {
 	d.t.Helper()
-	require.NoError(d.t, d.stdout.SetReadDeadline(time.Now().Add(clustertest.Timeout)))
+	require.NoError(d.t, d.stdout.SetReadDeadline(time.Now().Add(polltest.Limit())))
 	for event := (driverEvent{}); event.Event != name; {
 		if err := d.events.Decode(&event); err != nil {
 			d.t.Fatalf("got %v after event %+v, want %s", err, event, name)
@@ -212,7 +218,7 @@ func TestGoDriver(t *testing.T) {
 	t.Cleanup(running.Wait)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	d := &goDriver{client: c, holder: h, cancel: cancel}
+	d := &goDriver{client: c, holder: h, cancel: cancel, timeout: time.Duration(config.TimeoutMs) * time.Millisecond}
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		var request driverRequest
 		require.NoError(t, json.Unmarshal(lines.Bytes(), &request))
@@ -229,16 +235,17 @@ func TestGoDriver(t *testing.T) {
 
 // goDriver executes driverRequests with the Go holder, as driver.js and driver.py do with theirs.
 type goDriver struct {
-	client *client.Client
-	holder *holder.Holder
-	cancel context.CancelFunc
-	leases sync.Map
+	client  *client.Client
+	holder  *holder.Holder
+	cancel  context.CancelFunc
+	timeout time.Duration
+	leases  sync.Map
 }
 
 func (*goDriver) emit(event driverEvent) { _ = json.NewEncoder(os.Stdout).Encode(event) }
 
 func (d *goDriver) execute(ctx context.Context, request driverRequest) error {
-	call, cancel := context.WithTimeout(ctx, 10*time.Second) // the default of the other languages
+	call, cancel := context.WithTimeout(ctx, d.timeout)
 	defer cancel()
 	atLeast := holder.WithAtLeast(time.Duration(request.AtLeastMs) * time.Millisecond)
 	switch key := request.Key; request.Op {

@@ -50,13 +50,19 @@ func webURL(cluster *clustertest.Cluster) string { return "http://" + cluster.No
 
 func longParallel(t *testing.T) {
 	t.Helper()
-	testsize.Full(t, "takes long; make test-long runs it")
+	testsize.Full(t, "is slow, or depends on real time")
 	t.Parallel()
 }
 
 func TestPython(t *testing.T) {
-	longParallel(t)
-	cmd := python(t, nil, "-m", "unittest", "discover", "-v", "-s", "python/tests")
+	t.Parallel()
+	args := []string{"-m", "unittest", "discover", "-v", "-s", "python/tests"}
+	if testing.Short() { // these use no real clock
+		for _, name := range []string{"EndpointList", "Budget", "SlowResponse", "Model", "Renewer", "Session", "Wait"} {
+			args = append(args, "-k", "."+name+"Test.")
+		}
+	}
+	cmd := python(t, nil, args...)
 	cmd.Env = append(cmd.Env, "LEASENODE_PROGRAM="+programs.Leasenode(t))
 	uninitialized := stoppedCluster(t, 1)
 	uninitialized.Start(0)
@@ -67,7 +73,7 @@ func TestPython(t *testing.T) {
 }
 
 func TestPythonTypes(t *testing.T) {
-	longParallel(t)
+	t.Parallel()
 	cache, err := os.UserCacheDir() // most of the time goes to aiohttp and the standard library
 	require.NoError(t, err)
 	cache = filepath.Join(cache, "leasenode", "mypy")

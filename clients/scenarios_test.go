@@ -23,6 +23,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/test/clustertest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -47,11 +48,11 @@ const (
 func TestScenarios(t *testing.T) {
 	t.Parallel()
 	for _, s := range []struct {
-		name  string
-		run   func(*testing.T, language)
-		quick bool
+		name    string
+		run     func(*testing.T, language)
+		untimed bool // nothing in it can expire
 	}{
-		{name: "release and shutdown", run: scenarioShutdown, quick: true},
+		{name: "release and shutdown", run: scenarioShutdown, untimed: true},
 		{name: "at least", run: scenarioAtLeast},
 		{name: "scheduled job", run: scenarioScheduledJob},
 		{name: "defaults", run: scenarioDefaults},
@@ -60,7 +61,7 @@ func TestScenarios(t *testing.T) {
 		{name: "giving up by shutdown", run: scenarioGiveUp("shutdown")},
 		{name: "giving up by timeout", run: scenarioTimeout},
 		{name: "giving up after eviction", run: scenarioEvictionAndShutdown},
-		{name: "mistakes in the work", run: scenarioMistakesInWork},
+		{name: "mistakes in the work", run: scenarioMistakesInWork, untimed: true},
 		{name: "shutdown in the work", run: scenarioShutdownInWork},
 		{name: "forgotten release", run: scenarioForgottenRelease},
 		{name: "return with a lease", run: scenarioReturnWithLease},
@@ -89,8 +90,8 @@ func TestScenarios(t *testing.T) {
 		{name: "restore in place", run: scenarioRestoreInPlace},
 	} {
 		t.Run(s.name, func(t *testing.T) {
-			if testing.Short() && !s.quick {
-				t.Skip("slow; make test-clients runs it")
+			if !s.untimed {
+				testsize.Full(t, "depends on real time")
 			}
 			t.Parallel()
 			var all sync.WaitGroup // they mostly wait, so they share one slot of -parallel

@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/test/clustertest"
 	"github.com/leasenode/leasenode/internal/test/proctest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 // asCommand makes the test binary run main.
@@ -29,9 +30,7 @@ func TestMain(m *testing.M) {
 }
 
 func TestCounterRedirectsAndTakesOver(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts processes")
-	}
+	testsize.Full(t, "starts processes")
 	var binaries proctest.Binaries
 	t.Cleanup(func() { _ = binaries.Remove() })
 	c := clustertest.Start(t, binaries.Leasenode(t), 1)

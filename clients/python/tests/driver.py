@@ -8,6 +8,9 @@ from typing import Any
 
 import leasenode
 
+CONFIG = json.loads(sys.argv[1])
+TIMEOUT = CONFIG["timeout_ms"] / 1000
+
 
 def emit(event: str, **fields: str | int) -> None:
     print(json.dumps({"event": event, **fields}), flush=True)
@@ -73,17 +76,16 @@ async def handle(
                     if task.get_name() == "command":
                         task.cancel()
             case "shutdown":
-                await holder.shutdown_async()
+                await holder.shutdown_async(TIMEOUT)
                 emit("shutdown")
     except leasenode.LeaseError as error:
         emit("error", key=key, reason=error.reason)
 
 
 async def main() -> None:
-    config = json.loads(sys.argv[1])
     leases: dict[str, leasenode.Lease] = {}
-    options = {"ttl": config["ttl_ms"] / 1000} if "ttl_ms" in config else {}
-    client = leasenode.Client()
+    options = {"ttl": CONFIG["ttl_ms"] / 1000} if "ttl_ms" in CONFIG else {}
+    client = leasenode.Client(timeout=TIMEOUT)
     async with asyncio.TaskGroup() as tasks:
         holder = leasenode.Holder(client, **options)
         while line := await asyncio.to_thread(sys.stdin.readline):

@@ -5,7 +5,7 @@ import { createInterface } from 'node:readline';
 import { Client, Holder } from 'leasenode';
 
 const config = JSON.parse(process.argv[2]);
-const client = new Client();
+const client = new Client(undefined, { timeoutMs: config.timeout_ms });
 const holder = new Holder(client, { ttlMs: config.ttl_ms });
 const calls = new AbortController();
 setMaxListeners(0, calls.signal);
@@ -65,7 +65,7 @@ const operations = {
   cancel: async () => calls.abort(),
   async shutdown() {
     stopping = true;
-    await holder.shutdown();
+    await holder.shutdown({ timeoutMs: config.timeout_ms });
     emit({ event: 'shutdown' });
   },
 };

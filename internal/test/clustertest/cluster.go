@@ -18,7 +18,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-// Timeout limits every wait, and allows for a busy machine.
+// Timeout limits a wait in the suites that only "make test-full" runs. The cluster's own waits use [polltest.Limit].
 const Timeout = 90 * time.Second
 
 // Cluster is a cluster on loopback. Node 0 has the ID n1. Methods fail the test on error, and must
@@ -128,7 +128,7 @@ func (c *Cluster) StartAll() {
 // given. It fails if any node exits.
 func (c *Cluster) Init(nodes ...int) {
 	c.T.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
+	ctx, cancel := context.WithTimeout(context.Background(), polltest.Limit())
 	defer cancel()
 	client := c.Dial(nodes...)
 	defer func() { _ = client.Close() }()
@@ -140,7 +140,7 @@ func (c *Cluster) Init(nodes ...int) {
 // Restart stops a node, if it runs, starts it, and waits until it is healthy.
 func (c *Cluster) Restart(node int) {
 	c.T.Helper()
-	if err := c.processes[node].Stop(Timeout); err != nil {
+	if err := c.processes[node].Stop(polltest.Limit()); err != nil {
 		c.T.Fatal(err)
 	}
 
@@ -195,7 +195,7 @@ func (c *Cluster) AwaitExit(node int) (code int, output string) {
 	run := c.processes[node]
 	select {
 	case <-run.Done():
-	case <-time.After(Timeout):
+	case <-time.After(polltest.Limit()):
 		c.T.Fatalf("%s did not exit:\n%s", run, run.LastLines(30))
 	}
 	return run.ExitCode(), run.Output()
@@ -296,12 +296,18 @@ func (c *Cluster) AwaitAgreement() {
 	})
 }
 
-// Eventually polls until holds returns true. Each call has a timeout of 10 seconds.
+// Eventually polls until holds returns true. The first call has a timeout of 10 seconds. Each that reaches its timeout
+// doubles it, so that a call can succeed on any machine.
 func (c *Cluster) Eventually(what string, holds func(ctx context.Context) bool) {
 	c.T.Helper()
-	polltest.Eventually(c.T, Timeout, what, func() bool {
-		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	timeout := 10 * time.Second
+	polltest.Eventually(c.T, polltest.Limit(), what, func() bool {
+		ctx, cancel := context.WithTimeout(context.Background(), timeout)
 		defer cancel()
-		return holds(ctx)
+		held := holds(ctx)
+		if ctx.Err() != nil {
+			timeout *= 2
+		}
+		return held
 	})
 }

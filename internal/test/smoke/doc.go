@@ -1,3 +1,3 @@
-// Package smoke tests the two failovers that users rely on most, with the real binary. "make test" includes it, and
-// leaves the larger suites with real clusters to "make test PACKAGES=./...".
+// Package smoke tests the two failovers that users rely on most, with the real binary. Nothing in it can expire,
+// so "make test" includes it. The suites that time real clusters are in "make test-full".
 package smoke

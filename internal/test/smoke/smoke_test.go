@@ -4,6 +4,7 @@ package smoke_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -33,16 +34,16 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-func TestLeaderCrashKeepsTheOwner(t *testing.T) {
+func TestCrashesKeepTheOwner(t *testing.T) {
 	t.Parallel()
 	cluster := clustertest.Start(t, binaries.Leasenode(t), 3)
 	c := cluster.Dial()
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
-	defer cancel()
+	ctx := t.Context()
 	_, err := c.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "a", TTL: time.Hour})
 	require.NoError(t, err)
 
-	cluster.Kill(cluster.Leader())
+	leader := cluster.Leader()
+	cluster.Kill(leader)
 	cluster.Eventually("the owner renews its lease", func(ctx context.Context) bool {
 		_, err := c.Renew(ctx, lease.RenewRequest{Key: "k", Owner: "a", Epoch: 1, TTL: time.Hour})
 		return err == nil
@@ -56,19 +57,37 @@ func TestLeaderCrashKeepsTheOwner(t *testing.T) {
 	next, err := c.Acquire(ctx, rival)
 	require.NoError(t, err)
 	require.EqualValues(t, 2, next.Record.Epoch)
+
+	// The former leader catches up from its own disk, and then all nodes crash at once.
+	cluster.Start(leader)
+	cluster.AwaitAgreement()
+	cluster.KillAll()
+	cluster.StartAll()
+	cluster.AwaitServing()
+	_, err = c.Acquire(ctx, lease.AcquireRequest{Key: "k", Owner: "a", TTL: time.Hour})
+	held, ok := errors.AsType[*lease.HeldError](err)
+	require.True(t, ok, "%v", err)
+	require.Equal(t, "b", held.Record.Owner)
+	require.EqualValues(t, 2, held.Record.Epoch)
 }
 
 func TestTenantFailsOverWithItsDatabase(t *testing.T) {
 	t.Parallel()
 	cluster := clustertest.Start(t, binaries.Leasenode(t), 3)
+	operator := cluster.Dial()
 	store := memdir.New(t)
 	a := startReplica(cluster, store)
 	require.Contains(t, a.count(), "epoch 1 request 1\n")
 	b := startReplica(cluster, store)
 	require.Contains(t, b.count(), "epoch 1 request 2\n")
 
+	// Unlike a shutdown, a crash leaves no chance to upload. The eviction stands in for the expiry of the long lease.
 	require.NoError(t, a.proxy.Process.Kill())
 	_ = a.proxy.Wait()
+	cluster.Eventually("the key is free", func(ctx context.Context) bool {
+		_, err := operator.Evict(ctx, lease.EvictRequest{Key: "demo/acme", Epoch: 1, Mode: lease.EvictNow})
+		return err == nil
+	})
 	require.Contains(t, b.count(), "epoch 2 request 3\n")
 }
 
@@ -84,7 +103,7 @@ func startReplica(cluster *clustertest.Cluster, store string) replica {
 	addr := cluster.FreeAddr()
 	proxy := exec.CommandContext(t.Context(), cluster.Binary, "proxy", "--service", "demo", "--key", "/tenants/{key}/",
 		"--endpoints", strings.Join(cluster.Endpoints(), ","), "--listen", addr, "--upstream", cluster.FreeAddr(),
-		"--sqlite", store, "--ttl", "10s", "--", binaries.Demo(t))
+		"--sqlite", store, "--ttl", "1h", "--hang-timeout", "1h", "--sqlite-timeout", "1h", "--", binaries.Demo(t))
 	proxy.Env = append(os.Environ(), "TMPDIR="+memdir.New(t)) // replicas share only the store
 	var log logtest.Buffer
 	proxy.Stderr = &log
