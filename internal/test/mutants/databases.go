@@ -262,5 +262,70 @@ func databases() []Mutant {
 			Package: "./" + tenantdb,
 			Test:    "TestCommitAroundACheckpointIsStoredBeforeItsResponse",
 		},
+		{
+			Name: "erase-failed-history-listing-ignored",
+			Rule: "an erasure that cannot list the history is repeated",
+			Edits: []Edit{
+				{File: tenantdb + "/erase.go", Old: "archive, archiveErr :=", New: "archive, _ :="},
+				{File: tenantdb + "/erase.go", Old: "errors.Join(archiveErr, err)", New: "err"},
+			},
+			Package: "./" + tenantdb,
+			Test:    "TestErasureIsRepeatedAfterAnyFailure",
+		},
+		{
+			Name: "erase-failed-kept-copy-ignored",
+			Rule: "an erasure that cannot delete a kept copy is repeated",
+			Edits: []Edit{{
+				File: tenantdb + "/kept.go",
+				Old:  "err = errors.Join(err, removeErr)",
+				New:  "",
+			}},
+			Package: "./" + tenantdb,
+			Test:    "TestErasureOfAKeptCopyIsRepeatedAfterALocalFailure",
+		},
+		{
+			Name: "close-failed-last-upload-ignored",
+			Rule: "a close reports the commits that it could not capture after its first upload",
+			Edits: []Edit{{
+				File: tenantdb + "/database.go",
+				Old:  "\t\terr = d.Barrier().Wait(context.Background())\n\t\tif",
+				New:  "\t\t_ = d.Barrier().Wait(context.Background())\n\t\tif",
+			}},
+			Package: "./" + tenantdb,
+			Test:    "TestCloseReportsCommitsThatItCannotCapture",
+		},
+		{
+			Name: "close-after-exit-discards-silently",
+			Rule: "a close after the application's exit reports commits that the local disk has cost",
+			Edits: []Edit{{
+				File: tenantdb + "/database.go",
+				Old:  "return d.storeAndDiscard(ctx) //",
+				New:  "d.discardUnstored()\nreturn nil //",
+			}},
+			Package: "./" + tenantdb,
+			Test:    "TestCloseReportsCommitsThatItCannotCapture",
+		},
+		{
+			Name: "adopt-failed-retirement-ignored",
+			Rule: "an adoption binds nothing while a floor of another generation is left",
+			Edits: []Edit{{
+				File: tenantdb + "/adopt.go",
+				Old:  "err = errors.Join(err, o.Err)",
+				New:  "_ = o",
+			}},
+			Package: "./" + tenantdb,
+			Test:    "TestAdoptionByAnotherClusterFailsAndCanBeRepeatedAfterAnyFailure",
+		},
+		{
+			Name: "adopt-awaits-one-owner",
+			Rule: "an adoption waits for the lease of every owner",
+			Edits: []Edit{{
+				File: tenantdb + "/adopt.go",
+				Old:  "range owners {",
+				New:  "range owners[:min(1, len(owners))] {",
+			}},
+			Package: "./" + tenantdb,
+			Test:    "TestAdoptionOfACopyFailsAndCanBeRepeatedAfterAnyFailure",
+		},
 	}
 }

@@ -31,125 +31,135 @@ func (o owner) alarms() Alarms {
 }
 
 func TestAlarmsTakeTimesAsSQLiteWritesThem(t *testing.T) {
-	o := newService(t).replica(withAlarms).start(acme)
-	require.False(t, o.alarms().Exists)
-	o.exec("CREATE TABLE Leasenode_Alarms (id, AT)")
-	const when = "'2027-01-15 09:30:00'"
-	want := time.Date(2027, 1, 15, 9, 30, 0, 0, time.UTC).UnixMilli() + 1
-	for value, offset := range map[string]int64{
-		"unixepoch(" + when + ")": 0, "unixepoch(" + when + ") + 0.25": 250, "1000 * unixepoch(" + when + ") + 7": 7,
-		"strftime('%s', " + when + ")": 0, "strftime('%s', " + when + ") || '007'": 7, "julianday(" + when + ")": 0,
-		"datetime(" + when + ")": 0, "date(" + when + ")": -34200e3, "'2027-01-15T09:30:00.120Z'": 120,
-		"'2027-01-15T10:30:00+01:00'": 0, "'2027-01-15 09:30:00.000400'": 0, "'2027-01-15 09:30:00.000 +00:00'": 0,
-		"0": 1 - want, "-1": 1 - want,
-	} {
-		o.exec("DELETE FROM leasenode_alarms; INSERT INTO leasenode_alarms VALUES (1, " + value + "), (2, NULL)")
-		require.Equal(t, Alarms{Exists: true, Times: []int64{want + offset}}, o.alarms(), value)
-	}
-	for _, value := range []string{"'tomorrow'", "''", "'now'", "X'31'", "1800005400000000", "'15/01/2027'", "'2027-13-01'"} {
-		o.exec("DELETE FROM leasenode_alarms; INSERT INTO leasenode_alarms VALUES (1, " + value + "), (2, " + when + ")")
-		a := o.alarms()
-		require.Equal(t, []int64{want}, a.Times, value)
-		require.ErrorContains(t, a.Problem, "leasenode_alarms.at is "+value, value)
-	}
-	o.exec("ALTER TABLE leasenode_alarms RENAME at TO due")
-	require.ErrorContains(t, o.alarms().Problem, "no such column: at")
-	o.exec("DROP TABLE leasenode_alarms")
-	require.Zero(t, o.alarms())
+	onFakeClock(t, func(t *testing.T) {
+		o := newSerialService(t).replica(withAlarms).start(acme)
+		require.False(t, o.alarms().Exists)
+		o.exec("CREATE TABLE Leasenode_Alarms (id, AT)")
+		const when = "'2027-01-15 09:30:00'"
+		want := time.Date(2027, 1, 15, 9, 30, 0, 0, time.UTC).UnixMilli() + 1
+		for value, offset := range map[string]int64{
+			"unixepoch(" + when + ")": 0, "unixepoch(" + when + ") + 0.25": 250, "1000 * unixepoch(" + when + ") + 7": 7,
+			"strftime('%s', " + when + ")": 0, "strftime('%s', " + when + ") || '007'": 7, "julianday(" + when + ")": 0,
+			"datetime(" + when + ")": 0, "date(" + when + ")": -34200e3, "'2027-01-15T09:30:00.120Z'": 120,
+			"'2027-01-15T10:30:00+01:00'": 0, "'2027-01-15 09:30:00.000400'": 0, "'2027-01-15 09:30:00.000 +00:00'": 0,
+			"0": 1 - want, "-1": 1 - want,
+		} {
+			o.exec("DELETE FROM leasenode_alarms; INSERT INTO leasenode_alarms VALUES (1, " + value + "), (2, NULL)")
+			require.Equal(t, Alarms{Exists: true, Times: []int64{want + offset}}, o.alarms(), value)
+		}
+		for _, value := range []string{"'tomorrow'", "''", "'now'", "X'31'", "1800005400000000", "'15/01/2027'", "'2027-13-01'"} {
+			o.exec("DELETE FROM leasenode_alarms; INSERT INTO leasenode_alarms VALUES (1, " + value + "), (2, " + when + ")")
+			a := o.alarms()
+			require.Equal(t, []int64{want}, a.Times, value)
+			require.ErrorContains(t, a.Problem, "leasenode_alarms.at is "+value, value)
+		}
+		o.exec("ALTER TABLE leasenode_alarms RENAME at TO due")
+		require.ErrorContains(t, o.alarms().Problem, "no such column: at")
+		o.exec("DROP TABLE leasenode_alarms")
+		require.Zero(t, o.alarms())
+	})
 }
 
 func TestAlarmsAreLimitedToTheEarliest(t *testing.T) {
-	o := newService(t).replica(withAlarms).start(acme)
-	o.exec(`CREATE TABLE leasenode_alarms AS WITH RECURSIVE n(at) AS (SELECT 2e9 + ? UNION ALL SELECT at - 1 FROM n WHERE at > 2e9)
+	onFakeClock(t, func(t *testing.T) {
+		o := newSerialService(t).replica(withAlarms).start(acme)
+		o.exec(`CREATE TABLE leasenode_alarms AS WITH RECURSIVE n(at) AS (SELECT 2e9 + ? UNION ALL SELECT at - 1 FROM n WHERE at > 2e9)
 		SELECT at FROM n`, local.MaxAlarms+10)
-	times := o.alarms().Times
-	require.Len(t, times, local.MaxAlarms)
-	require.EqualValues(t, 2e12+1, times[0])
+		times := o.alarms().Times
+		require.Len(t, times, local.MaxAlarms)
+		require.EqualValues(t, 2e12+1, times[0])
 
-	// A handler that does a few of them per call must not seem to fail.
-	o.exec("UPDATE leasenode_alarms SET at = 2e9 WHERE rowid > 1")
-	require.Len(t, o.alarms().Times, local.MaxAlarms+10)
+		// A handler that does a few of them per call must not seem to fail.
+		o.exec("UPDATE leasenode_alarms SET at = 2e9 WHERE rowid > 1")
+		require.Len(t, o.alarms().Times, local.MaxAlarms+10)
+	})
 }
 
 // The table has interior and overflow pages, and moves within the file.
 func TestAlarmsAreReadAgainAfterAnyChangeToThem(t *testing.T) {
 	for seed := range testsize.Pick[uint64](12, 3) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			random := rand.New(rand.NewPCG(seed, 0))
-			r := newService(t).replica(withAlarms)
-			o := r.start(acme)
-			o.exec(fmt.Sprintf("PRAGMA auto_vacuum = %d; VACUUM; CREATE TABLE other (v)", seed%3))
-			o.exec("CREATE TABLE leasenode_alarms (id INTEGER PRIMARY KEY, body, at)" + []string{"", " WITHOUT ROWID"}[seed%2])
-			skipped := 0
-			for range 150 {
-				at, id := 2e9+random.IntN(1e6), random.IntN(30)
-				o.exec([]string{
-					fmt.Sprintf("REPLACE INTO leasenode_alarms VALUES (%d, zeroblob(%d), %d)", id, 1<<random.IntN(14), at),
-					fmt.Sprintf("UPDATE leasenode_alarms SET at = %d WHERE id = (SELECT min(id) FROM leasenode_alarms WHERE id >= %d)", at, id),
-					fmt.Sprintf("DELETE FROM leasenode_alarms WHERE id = %d", id),
-					"INSERT INTO other VALUES (zeroblob(20000))", "DELETE FROM other; PRAGMA incremental_vacuum",
-				}[random.IntN(5)])
-				switch random.IntN(30) {
-				case 0:
-					o.exec("VACUUM")
-				case 1:
-					o.stop()
-					o = r.start(acme)
+			onFakeClock(t, func(t *testing.T) {
+				random := rand.New(rand.NewPCG(seed, 0))
+				r := newSerialService(t).replica(withAlarms)
+				o := r.start(acme)
+				o.exec(fmt.Sprintf("PRAGMA auto_vacuum = %d; VACUUM; CREATE TABLE other (v)", seed%3))
+				o.exec("CREATE TABLE leasenode_alarms (id INTEGER PRIMARY KEY, body, at)" + []string{"", " WITHOUT ROWID"}[seed%2])
+				skipped := 0
+				for range 150 {
+					at, id := 2e9+random.IntN(1e6), random.IntN(30)
+					o.exec([]string{
+						fmt.Sprintf("REPLACE INTO leasenode_alarms VALUES (%d, zeroblob(%d), %d)", id, 1<<random.IntN(14), at),
+						fmt.Sprintf("UPDATE leasenode_alarms SET at = %d WHERE id = (SELECT min(id) FROM leasenode_alarms WHERE id >= %d)", at, id),
+						fmt.Sprintf("DELETE FROM leasenode_alarms WHERE id = %d", id),
+						"INSERT INTO other VALUES (zeroblob(20000))", "DELETE FROM other; PRAGMA incremental_vacuum",
+					}[random.IntN(5)])
+					switch random.IntN(30) {
+					case 0:
+						o.exec("VACUUM")
+					case 1:
+						o.stop()
+						o = r.start(acme)
+					}
+					o.flush()
+					if !o.copy.AlarmsChanged() {
+						skipped++
+					}
+					want := o.query("SELECT '[' || coalesce(group_concat(1000 * at + 1, ' ' ORDER BY at), '') || ']' FROM leasenode_alarms")
+					require.Equal(t, want, fmt.Sprint(o.alarms().Times))
 				}
-				o.flush()
-				if !o.copy.AlarmsChanged() {
-					skipped++
-				}
-				want := o.query("SELECT '[' || coalesce(group_concat(1000 * at + 1, ' ' ORDER BY at), '') || ']' FROM leasenode_alarms")
-				require.Equal(t, want, fmt.Sprint(o.alarms().Times))
-			}
-			require.Greater(t, skipped, 20, "other writes need no read")
+				require.Greater(t, skipped, 20, "other writes need no read")
+			})
 		})
 	}
 }
 
 func TestAlarmsDoNotCountAsAUseOfTheDatabase(t *testing.T) {
-	r := newService(t).replica(withAlarms)
-	o := r.start(acme)
-	o.exec("CREATE TABLE leasenode_alarms AS SELECT 2e9 AS at")
-	o.stop()
-	o = r.start(acme)
-	require.Len(t, o.alarms().Times, 1)
-	require.False(t, o.Used())
-	o.notes()
-	require.True(t, o.Used())
+	onFakeClock(t, func(t *testing.T) {
+		r := newSerialService(t).replica(withAlarms)
+		o := r.start(acme)
+		o.exec("CREATE TABLE leasenode_alarms AS SELECT 2e9 AS at")
+		o.stop()
+		o = r.start(acme)
+		require.Len(t, o.alarms().Times, 1)
+		require.False(t, o.Used())
+		o.notes()
+		require.True(t, o.Used())
+	})
 }
 
 // A proxy without alarms has stored the row.
 func TestCommandThatChangesNothingAddsAMissingNote(t *testing.T) {
-	r := newService(t).replica()
-	o := r.start(acme)
-	o.exec("CREATE TABLE leasenode_alarms AS SELECT 2e9 AS at")
-	o.stop()
-	require.NoDirExists(t, filepath.Join(r.dir, alarmsDir))
-	for range 2 {
-		e, err := r.config.Store.BeginEdit(t.Context(), r.acquire(acme))
+	onFakeClock(t, func(t *testing.T) {
+		r := newSerialService(t).replica()
+		o := r.start(acme)
+		o.exec("CREATE TABLE leasenode_alarms AS SELECT 2e9 AS at")
+		o.stop()
+		require.NoDirExists(t, filepath.Join(r.dir, alarmsDir))
+		for range 2 {
+			e, err := r.config.Store.BeginEdit(t.Context(), r.acquire(acme))
+			require.NoError(t, err)
+			connect(t, e.Path()).notes()
+			_, err = e.Store(t.Context())
+			require.NoError(t, err)
+			e.Close()
+		}
+		entries, err := os.ReadDir(filepath.Join(r.dir, o.tenant.dirIn(alarmsDir)))
 		require.NoError(t, err)
-		connect(t, e.Path()).notes()
-		_, err = e.Store(t.Context())
+		require.Len(t, entries, 1)
+		require.Equal(t, "1.2-at-2000000000001", entries[0].Name(), "names are part of the store's format")
+
+		var listed Summary
+		_, err = r.config.Store.List(t.Context(), Floors{}, func(s Summary) error { listed = s; return nil })
 		require.NoError(t, err)
-		e.Close()
-	}
-	entries, err := os.ReadDir(filepath.Join(r.dir, o.tenant.dirIn(alarmsDir)))
-	require.NoError(t, err)
-	require.Len(t, entries, 1)
-	require.Equal(t, "1.2-at-2000000000001", entries[0].Name(), "names are part of the store's format")
+		require.Equal(t, time.UnixMilli(2e12+1).UTC(), listed.NextAlarm)
 
-	var listed Summary
-	_, err = r.config.Store.List(t.Context(), Floors{}, func(s Summary) error { listed = s; return nil })
-	require.NoError(t, err)
-	require.Equal(t, time.UnixMilli(2e12+1).UTC(), listed.NextAlarm)
-
-	r.forget(acme)
-	r.await("the note is erased", func() bool {
-		all, err := o.tenant.listNotes(t.Context())
-		_, valid := all.split(catalog.Epoch{})
-		return err == nil && len(valid) == 0
+		r.forget(acme)
+		r.await("the note is erased", func() bool {
+			all, err := o.tenant.listNotes(t.Context())
+			_, valid := all.split(catalog.Epoch{})
+			return err == nil && len(valid) == 0
+		})
 	})
 }
 

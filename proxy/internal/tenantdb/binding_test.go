@@ -24,17 +24,19 @@ import (
 // The tests of cmd/leasenode have real clusters, which can be restored and can retire keys.
 
 func TestBindAllowsOneStorePerService(t *testing.T) {
-	s := newService(t)
-	results := make(chan error)
-	for range 2 {
-		store := s.store(Location{t.TempDir(), "notes"})
-		go func() { results <- s.bind(store) }()
-	}
-	firstErr, secondErr := <-results, <-results
-	require.NotEqual(t, firstErr == nil, secondErr == nil, "exactly one of two directories is accepted")
+	onFakeClock(t, func(t *testing.T) {
+		s := newSerialService(t)
+		results := make(chan error)
+		for range 2 {
+			store := s.store(Location{t.TempDir(), "notes"})
+			go func() { results <- s.bind(store) }()
+		}
+		firstErr, secondErr := <-results, <-results
+		require.NotEqual(t, firstErr == nil, secondErr == nil, "exactly one of two directories is accepted")
 
-	require.NoError(t, s.bind(s.store(Location{s.dir, "blog"})))
-	require.ErrorContains(t, s.bind(s.store(Location{s.dir, "notes"})), `belongs to the service "blog"`)
+		require.NoError(t, s.bind(s.store(Location{s.dir, "blog"})))
+		require.ErrorContains(t, s.bind(s.store(Location{s.dir, "notes"})), `belongs to the service "blog"`)
+	})
 }
 
 // hookedStore calls a hook before each Put.
@@ -50,55 +52,63 @@ func (s hookedStore) Put(ctx context.Context, name string, content *io.SectionRe
 
 // One cluster is paused before it stores its claim or its manifest, and the other binds meanwhile.
 func TestBindAllowsOneClusterPerStore(t *testing.T) {
-	for _, pausedAt := range []string{objects.ClaimsDir, objects.Manifest} {
-		s := newSerialService(t)
-		var otherErr error
-		store := s.store(Location{s.dir, "notes"})
-		store.objects.Store = hookedStore{store.objects.Store, func(name string) {
-			if strings.HasPrefix(name, pausedAt) {
-				otherErr = s.store(Location{s.dir, "notes"}).Bind(t.Context(), leasetest.NewMemory(s.clock), s.clock)
-			}
-		}}
-		err := s.bind(store)
-		require.NotEqual(t, err == nil, otherErr == nil, pausedAt)
-		require.ErrorIs(t, errors.Join(err, otherErr), ErrWrongStore)
-	}
+	onFakeClock(t, func(t *testing.T) {
+		for _, pausedAt := range []string{objects.ClaimsDir, objects.Manifest} {
+			s := newSerialService(t)
+			var otherErr error
+			store := s.store(Location{s.dir, "notes"})
+			store.objects.Store = hookedStore{store.objects.Store, func(name string) {
+				if strings.HasPrefix(name, pausedAt) {
+					otherErr = s.store(Location{s.dir, "notes"}).Bind(t.Context(), leasetest.NewMemory(s.clock), s.clock)
+				}
+			}}
+			err := s.bind(store)
+			require.NotEqual(t, err == nil, otherErr == nil, pausedAt)
+			require.ErrorIs(t, errors.Join(err, otherErr), ErrWrongStore)
+		}
+	})
 }
 
 func TestBindAcceptsALinkToTheDirectoryButNotToACopy(t *testing.T) {
-	s := newService(t)
-	require.NoError(t, s.bind(s.store(Location{s.dir, "notes"})))
-	linkTo := func(dir string) *Store {
-		link := filepath.Join(t.TempDir(), "link")
-		require.NoError(t, os.Symlink(dir, link))
-		return s.store(Location{link, "notes"})
-	}
-	require.NoError(t, s.bind(linkTo(s.dir)))
+	onFakeClock(t, func(t *testing.T) {
+		s := newSerialService(t)
+		require.NoError(t, s.bind(s.store(Location{s.dir, "notes"})))
+		linkTo := func(dir string) *Store {
+			link := filepath.Join(t.TempDir(), "link")
+			require.NoError(t, os.Symlink(dir, link))
+			return s.store(Location{link, "notes"})
+		}
+		require.NoError(t, s.bind(linkTo(s.dir)))
 
-	copied := t.TempDir()
-	require.NoError(t, os.CopyFS(copied, os.DirFS(s.dir)))
-	require.ErrorContains(t, s.bind(linkTo(copied)), "it is a copy of "+s.dir)
-	require.ErrorContains(t, s.bind(linkTo(t.TempDir())), "AWS_ENDPOINT_URL, and --endpoints. Only if the change is intended")
+		copied := t.TempDir()
+		require.NoError(t, os.CopyFS(copied, os.DirFS(s.dir)))
+		require.ErrorContains(t, s.bind(linkTo(copied)), "it is a copy of "+s.dir)
+		require.ErrorContains(t, s.bind(linkTo(t.TempDir())), "AWS_ENDPOINT_URL, and --endpoints. Only if the change is intended")
+	})
 }
 
 func TestBindFinishesAFirstUseThatHasCrashed(t *testing.T) {
-	s := newService(t)
-	store := s.store(Location{s.dir, "notes"})
-	crashing := &crashingStore{Store: store.objects.Store, successes: 1} // the claim
-	store.objects.Store = crashing
-	require.ErrorIs(t, s.bind(store), errCrashed)
-	require.FileExists(t, filepath.Join(s.dir, objects.Manifest))
-	s.replica().start(acme).write("a")
+	onFakeClock(t, func(t *testing.T) {
+		s := newSerialService(t)
+		store := s.store(Location{s.dir, "notes"})
+		crashing := &crashingStore{Store: store.objects.Store, successes: 1} // the claim
+		store.objects.Store = crashing
+		require.ErrorIs(t, s.bind(store), errCrashed)
+		require.FileExists(t, filepath.Join(s.dir, objects.Manifest))
+		s.replica().start(acme).write("a")
+	})
 }
 
 func TestBindRejectsTenantsWithoutAManifest(t *testing.T) {
-	s := newService(t)
-	r := s.replica()
-	r.start(acme).write("a")
-	require.NoError(t, r.Close())
-	require.NoError(t, os.Remove(filepath.Join(s.dir, objects.Manifest)))
-	s.cluster = leasetest.NewMemory(s.clock)
-	require.ErrorContains(t, s.bind(s.store(Location{s.dir, "notes"})), "has tenants but no manifest")
+	onFakeClock(t, func(t *testing.T) {
+		s := newSerialService(t)
+		r := s.replica()
+		r.start(acme).write("a")
+		require.NoError(t, r.Close())
+		require.NoError(t, os.Remove(filepath.Join(s.dir, objects.Manifest)))
+		s.cluster = leasetest.NewMemory(s.clock)
+		require.ErrorContains(t, s.bind(s.store(Location{s.dir, "notes"})), "has tenants but no manifest")
+	})
 }
 
 var errCrashed = errors.New("crashed")
@@ -280,23 +290,25 @@ func TestAdoptionOfACopyByAnotherClusterIgnoresWritesToTheOriginal(t *testing.T)
 }
 
 func TestAdoptionNamesTheTenantsOfAnUnfinishedCopy(t *testing.T) {
-	s := newService(t)
-	r := s.replica()
-	for _, name := range []string{"absent", "complete", "markers", "truncated"} {
-		r.start("notes/" + name).write("a").stop()
-	}
-	copied := s.store(Location{t.TempDir(), "notes"})
-	require.NoError(t, os.CopyFS(copied.location(), os.DirFS(s.dir)))
-	dirOf := func(name string) string { return filepath.Join(copied.location(), copied.tenant("notes/"+name).dir) }
-	const snapshot = "/pages-1.1.1-from-0.0.0.ltx"
-	require.NoError(t, os.RemoveAll(dirOf("absent")))
-	require.NoError(t, os.Remove(dirOf("markers")+snapshot))
-	require.NoError(t, os.Truncate(dirOf("truncated")+snapshot, 100))
+	onFakeClock(t, func(t *testing.T) {
+		s := newSerialService(t)
+		r := s.replica()
+		for _, name := range []string{"absent", "complete", "markers", "truncated"} {
+			r.start("notes/" + name).write("a").stop()
+		}
+		copied := s.store(Location{t.TempDir(), "notes"})
+		require.NoError(t, os.CopyFS(copied.location(), os.DirFS(s.dir)))
+		dirOf := func(name string) string { return filepath.Join(copied.location(), copied.tenant("notes/"+name).dir) }
+		const snapshot = "/pages-1.1.1-from-0.0.0.ltx"
+		require.NoError(t, os.RemoveAll(dirOf("absent")))
+		require.NoError(t, os.Remove(dirOf("markers")+snapshot))
+		require.NoError(t, os.Truncate(dirOf("truncated")+snapshot, 100))
 
-	adoption, err := copied.Adopt(t.Context(), administrator{Memory: s.cluster}, func(Adoption) error { return errCrashed })
-	require.ErrorIs(t, err, errCrashed)
-	require.Equal(t, []string{"notes/absent", "notes/markers", "notes/truncated"}, adoption.Behind)
-	require.Equal(t, []string{"notes/markers"}, adoption.Incomplete)
+		adoption, err := copied.Adopt(t.Context(), administrator{Memory: s.cluster}, func(Adoption) error { return errCrashed })
+		require.ErrorIs(t, err, errCrashed)
+		require.Equal(t, []string{"notes/absent", "notes/markers", "notes/truncated"}, adoption.Behind)
+		require.Equal(t, []string{"notes/markers"}, adoption.Incomplete)
+	})
 }
 
 // The adoption crashes after each of its two writes to the store, and is repeated.

@@ -29,31 +29,35 @@ import (
 //	stop()      closes the database, and releases the key; an owner that is not stopped has "crashed"
 
 func TestDatabaseFollowsItsLease(t *testing.T) {
-	s := newService(t)
-	a := s.replica()
-	b := s.replica()
-	a.start(acme).write("a", "b")                            // and crashes
-	require.Empty(t, a.start(strings.ToLower(acme)).notes()) // a key that differs in case is another tenant
-	before, _ := s.files(pages)
-	reader := b.start(acme)
-	require.Equal(t, "ab", reader.notes())
-	reader.stop()
-	after, _ := s.files(pages)
-	require.Equal(t, before, after, "an epoch that only reads uploads no data")
+	onFakeClock(t, func(t *testing.T) {
+		s := newSerialService(t)
+		a := s.replica()
+		b := s.replica()
+		a.start(acme).write("a", "b")                            // and crashes
+		require.Empty(t, a.start(strings.ToLower(acme)).notes()) // a key that differs in case is another tenant
+		before, _ := s.files(pages)
+		reader := b.start(acme)
+		require.Equal(t, "ab", reader.notes())
+		reader.stop()
+		after, _ := s.files(pages)
+		require.Equal(t, before, after, "an epoch that only reads uploads no data")
 
-	writer := a.start(acme)
-	writer.commit("c") // without a response
-	writer.stop()
-	require.NoDirExists(t, filepath.Dir(writer.Path()))
-	require.Equal(t, "abc", b.start(acme).notes())
+		writer := a.start(acme)
+		writer.commit("c") // without a response
+		writer.stop()
+		require.NoDirExists(t, filepath.Dir(writer.Path()))
+		require.Equal(t, "abc", b.start(acme).notes())
+	})
 }
 
 func TestCommitWithoutAResponseIsStored(t *testing.T) {
-	s := newService(t)
-	s.replica().start(acme).commit("a")
-	s.await("the commit is stored", func() bool {
-		notes, _ := s.export(time.Time{})
-		return notes == "a"
+	onFakeClock(t, func(t *testing.T) {
+		s := newSerialService(t)
+		s.replica().start(acme).commit("a")
+		s.await("the commit is stored", func() bool {
+			notes, _ := s.export(time.Time{})
+			return notes == "a"
+		})
 	})
 }
 
@@ -89,16 +93,18 @@ func testWritesShareAnUpload(t *testing.T) {
 }
 
 func TestSlowUploadFailsItsResponseAndStillSucceeds(t *testing.T) {
-	s := newService(t)
-	s.replica().start(acme).write("").stop() // the timeout would also limit the wait for the lock of a new database
-	r := s.replica(func(c *Config) { c.Timeout = 10 * time.Millisecond })
-	o := r.start(acme)
-	release := r.objects.hold(t) // blocks uploads
-	o.commit("a")
-	barrier := o.Barrier()
-	require.ErrorIs(t, barrier.Wait(t.Context()), ErrNotStored)
-	release()
-	r.await("the commit is stored", barrier.Passed)
+	onFakeClock(t, func(t *testing.T) {
+		s := newSerialService(t)
+		s.replica().start(acme).write("").stop() // the timeout would also limit the wait for the lock of a new database
+		r := s.replica(func(c *Config) { c.Timeout = 10 * time.Millisecond })
+		o := r.start(acme)
+		release := r.objects.hold(t) // blocks uploads
+		o.commit("a")
+		barrier := o.Barrier()
+		require.ErrorIs(t, barrier.Wait(t.Context()), ErrNotStored)
+		release()
+		r.await("the commit is stored", barrier.Passed)
+	})
 }
 
 // The former owner's upload is delayed until the next owner has started without it. The upload then reaches the store,
@@ -106,29 +112,31 @@ func TestSlowUploadFailsItsResponseAndStillSucceeds(t *testing.T) {
 func TestLateUploadIsNeverRestored(t *testing.T) {
 	for name, acknowledged := range map[string][]string{"snapshot": nil, "change": {"a"}} {
 		t.Run(name, func(t *testing.T) {
-			s := newService(t)
-			a := s.replica()
-			b := s.replica(withoutHistory)
-			former := a.start(acme).write(acknowledged...)
-			release := a.objects.hold(t) // blocks uploads
-			uploaded := a.objects.up.Load()
-			former.commit("late")
-			s.await("the upload has begun", func() bool { return a.objects.up.Load() > uploaded })
-			b.start(acme)
-			release()
-			former.flush()
-			require.Equal(t, strings.Join(acknowledged, ""), b.start(acme).notes())
+			onFakeClock(t, func(t *testing.T) {
+				s := newSerialService(t)
+				a := s.replica()
+				b := s.replica(withoutHistory)
+				former := a.start(acme).write(acknowledged...)
+				release := a.objects.hold(t) // blocks uploads
+				uploaded := a.objects.up.Load()
+				former.commit("late")
+				s.await("the upload has begun", func() bool { return a.objects.up.Load() > uploaded })
+				b.start(acme)
+				release()
+				former.flush()
+				require.Equal(t, strings.Join(acknowledged, ""), b.start(acme).notes())
 
-			// It is kept and reported, and an operator can recover it.
-			require.Contains(t, s.log.String(), "keeping stray versions")
-			b.start(acme).write("b").stop()
-			require.NoError(t, b.cleanUp(t.Context()))
-			_, current, err := s.exportAs(ExportRequest{})
-			require.NoError(t, err)
-			require.Len(t, current.Strays, 1)
-			notes, _, err := s.exportAs(ExportRequest{Version: current.Strays[0]})
-			require.NoError(t, err)
-			require.Equal(t, strings.Join(acknowledged, "")+"late", notes)
+				// It is kept and reported, and an operator can recover it.
+				require.Contains(t, s.log.String(), "keeping stray versions")
+				b.start(acme).write("b").stop()
+				require.NoError(t, b.cleanUp(t.Context()))
+				_, current, err := s.exportAs(ExportRequest{})
+				require.NoError(t, err)
+				require.Len(t, current.Strays, 1)
+				notes, _, err := s.exportAs(ExportRequest{Version: current.Strays[0]})
+				require.NoError(t, err)
+				require.Equal(t, strings.Join(acknowledged, "")+"late", notes)
+			})
 		})
 	}
 }
@@ -136,12 +144,14 @@ func TestLateUploadIsNeverRestored(t *testing.T) {
 // An owner that has lost its key makes 32 more uploads, which triggers a compaction: they are merged into one file. An
 // owner would then delete the originals. This one must not, because its successor depends on the upload of "a".
 func TestFormerOwnerDeletesNothing(t *testing.T) {
-	s := newService(t)
-	former := s.replica(withoutHistory).start(acme).write("a")
-	s.replica().start(acme)
-	former.write(strings.Split(strings.Repeat("x", 32), "")...)
-	s.await("its garbage collection has found the lease lost", func() bool { return !former.lease.Held() })
-	require.Equal(t, "a", s.replica().start(acme).notes())
+	onFakeClock(t, func(t *testing.T) {
+		s := newSerialService(t)
+		former := s.replica(withoutHistory).start(acme).write("a")
+		s.replica().start(acme)
+		former.write(strings.Split(strings.Repeat("x", 32), "")...)
+		s.await("its garbage collection has found the lease lost", func() bool { return !former.lease.Held() })
+		require.Equal(t, "a", s.replica().start(acme).notes())
+	})
 }
 
 // The store must become small again after many moves, after enough uploads for a compaction, and after a large
@@ -176,25 +186,27 @@ func testSpaceFollowsTheDatabase(t *testing.T) {
 
 // Each command rewrites the whole database, and no proxy writes to the tenant.
 func TestEditKeepsTheChainWithinTwiceTheDatabase(t *testing.T) {
-	const size = 1500 << 10
-	s := newService(t)
-	r := s.replica()
-	r.start(acme).write("a").grow(size).stop()
-	for range 4 {
-		edit, err := r.config.Store.BeginEdit(t.Context(), s.acquire(acme))
-		require.NoError(t, err)
-		command := connect(t, edit.Path())
-		command.exec("DELETE FROM large; INSERT INTO large VALUES (randomblob(?))", size)
-		command.commit("b")
-		_, err = edit.Store(t.Context())
-		require.NoError(t, err)
-		edit.Close()
+	onFakeClock(t, func(t *testing.T) {
+		const size = 1500 << 10
+		s := newSerialService(t)
+		r := s.replica()
+		r.start(acme).write("a").grow(size).stop()
+		for range 4 {
+			edit, err := r.config.Store.BeginEdit(t.Context(), s.acquire(acme))
+			require.NoError(t, err)
+			command := connect(t, edit.Path())
+			command.exec("DELETE FROM large; INSERT INTO large VALUES (randomblob(?))", size)
+			command.commit("b")
+			_, err = edit.Store(t.Context())
+			require.NoError(t, err)
+			edit.Close()
 
-		tenants, err := r.config.Store.survey(t.Context())
-		require.NoError(t, err)
-		require.Less(t, tenants[acme].bytes, int64(2*size+1<<20))
-	}
-	require.Equal(t, "abbbb", r.start(acme).notes())
+			tenants, err := r.config.Store.survey(t.Context())
+			require.NoError(t, err)
+			require.Less(t, tenants[acme].bytes, int64(2*size+1<<20))
+		}
+		require.Equal(t, "abbbb", r.start(acme).notes())
+	})
 }
 
 // Two clients send requests of 100 kB each. None may fail, and the WAL must stay small.
@@ -275,11 +287,13 @@ func TestStaleConnectionFails(t *testing.T) {
 // A replica takes a tenant again while the application still has the database file of the previous epoch open. Writes
 // to that file would be lost, so they must fail.
 func TestNewEpochInvalidatesACopyThatIsStillOpen(t *testing.T) {
-	r := newService(t).replica()
-	former := r.start(acme).write("a")
-	r.start(acme)
-	_, err := former.sql.Exec("INSERT INTO notes VALUES ('lost')")
-	require.ErrorContains(t, err, "file is not a database")
+	onFakeClock(t, func(t *testing.T) {
+		r := newSerialService(t).replica()
+		former := r.start(acme).write("a")
+		r.start(acme)
+		_, err := former.sql.Exec("INSERT INTO notes VALUES ('lost')")
+		require.ErrorContains(t, err, "file is not a database")
+	})
 }
 
 // Something other than SQLite deletes or overwrites the local files. Requests must then fail, and the stored database
@@ -296,30 +310,34 @@ func TestChangeBehindSQLiteFailsTheResponse(t *testing.T) {
 		"overwritten": func(path string) error { return os.WriteFile(path, []byte("other"), 0o600) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newService(t).replica()
-			r.start(acme).write("a").stop()
-			o := r.start(acme)
-			require.NoError(t, change(o.Path()))
-			require.ErrorIs(t, o.Barrier().Wait(t.Context()), ErrNotStored)
-			require.Error(t, o.Context().Err())
-			o.stop()
-			require.Equal(t, "a", r.start(acme).notes())
+			onFakeClock(t, func(t *testing.T) {
+				r := newSerialService(t).replica()
+				r.start(acme).write("a").stop()
+				o := r.start(acme)
+				require.NoError(t, change(o.Path()))
+				require.ErrorIs(t, o.Barrier().Wait(t.Context()), ErrNotStored)
+				require.Error(t, o.Context().Err())
+				o.stop()
+				require.Equal(t, "a", r.start(acme).notes())
+			})
 		})
 	}
 }
 
 // Each round commits the initial of a checkpoint mode, and then checkpoints in that mode. No commit may be lost.
 func TestApplicationMayCheckpointAndDisconnect(t *testing.T) {
-	r := newService(t).replica()
-	o := r.start(acme)
-	for _, mode := range []string{"PASSIVE", "FULL", "RESTART", "TRUNCATE"} {
-		c := connect(t, o.Path())
-		c.commit(mode[:1])
-		c.exec("PRAGMA busy_timeout = 0; PRAGMA wal_checkpoint(" + mode + ")")
-		require.NoError(t, c.sql.Close())
-		o.flush()
-	}
-	require.Equal(t, "PFRT", r.start(acme).notes())
+	onFakeClock(t, func(t *testing.T) {
+		r := newSerialService(t).replica()
+		o := r.start(acme)
+		for _, mode := range []string{"PASSIVE", "FULL", "RESTART", "TRUNCATE"} {
+			c := connect(t, o.Path())
+			c.commit(mode[:1])
+			c.exec("PRAGMA busy_timeout = 0; PRAGMA wal_checkpoint(" + mode + ")")
+			require.NoError(t, c.sql.Close())
+			o.flush()
+		}
+		require.Equal(t, "PFRT", r.start(acme).notes())
+	})
 }
 
 // The application keeps trying to create its database file while the owner stops and deletes that file. If it
@@ -346,30 +364,34 @@ func TestEarlierPathNeverBecomesANewDatabase(t *testing.T) {
 
 // Some frameworks create the directory of a database. One that has kept an earlier path would write there unnoticed.
 func TestEarlierPathThatIsCreatedAgainFailsTheResponse(t *testing.T) {
-	r := newService(t).replica()
-	former := r.start(acme).write("a")
-	former.stop()
-	o := r.start(acme)
-	require.NoError(t, os.MkdirAll(filepath.Dir(former.Path()), 0o700))
-	connect(t, former.Path()).commit("lost")
-	require.ErrorContains(t, o.Barrier().Wait(t.Context()), "was created again")
-	require.Equal(t, "ab", r.start(acme).write("b").notes())
+	onFakeClock(t, func(t *testing.T) {
+		r := newSerialService(t).replica()
+		former := r.start(acme).write("a")
+		former.stop()
+		o := r.start(acme)
+		require.NoError(t, os.MkdirAll(filepath.Dir(former.Path()), 0o700))
+		connect(t, former.Path()).commit("lost")
+		require.ErrorContains(t, o.Barrier().Wait(t.Context()), "was created again")
+		require.Equal(t, "ab", r.start(acme).write("b").notes())
+	})
 }
 
 func TestApplicationThatNeverOpensItsDatabaseIsReported(t *testing.T) {
-	r := newService(t).replica()
-	r.start(acme).write("a").stop()
-	reader, other := r.start(acme), r.start("notes/other")
-	reader.notes()
-	for range 20 {
-		reader.NoteResponse()
-		other.NoteResponse()
-	}
-	require.Equal(t, 1, strings.Count(r.log.String(), "without opening the database"))
-	require.Regexp(t, "without opening the database.*key=notes/other", r.log.String())
-	var counted dto.Metric
-	require.NoError(t, r.config.Metrics.unused.Write(&counted))
-	require.EqualValues(t, 1, counted.GetCounter().GetValue())
+	onFakeClock(t, func(t *testing.T) {
+		r := newSerialService(t).replica()
+		r.start(acme).write("a").stop()
+		reader, other := r.start(acme), r.start("notes/other")
+		reader.notes()
+		for range 20 {
+			reader.NoteResponse()
+			other.NoteResponse()
+		}
+		require.Equal(t, 1, strings.Count(r.log.String(), "without opening the database"))
+		require.Regexp(t, "without opening the database.*key=notes/other", r.log.String())
+		var counted dto.Metric
+		require.NoError(t, r.config.Metrics.unused.Write(&counted))
+		require.EqualValues(t, 1, counted.GetCounter().GetValue())
+	})
 }
 
 func (c connection) truncateWAL() {
@@ -388,50 +410,56 @@ func TestApplicationCompletesABlockingCheckpoint(t *testing.T) {
 
 // No SQLite here can parse this schema, as with syntax that only the application's has.
 func TestSchemaIsNeverNeeded(t *testing.T) {
-	r := newService(t).replica()
-	o := r.start(acme).write("a")
-	o.exec(`BEGIN; CREATE TABLE t AS SELECT randomblob(5000000) AS x; PRAGMA writable_schema = ON;
+	onFakeClock(t, func(t *testing.T) {
+		r := newSerialService(t).replica()
+		o := r.start(acme).write("a")
+		o.exec(`BEGIN; CREATE TABLE t AS SELECT randomblob(5000000) AS x; PRAGMA writable_schema = ON;
 		UPDATE sqlite_schema SET sql = 'CREATE TABLE t (x) RANDOM ROWID' WHERE name = 't'; COMMIT`)
-	o.flush() // that is enough for a checkpoint
-	o.stop()
-	r.start(acme).stop()
+		o.flush() // that is enough for a checkpoint
+		o.stop()
+		r.start(acme).stop()
 
-	request := ExportRequest{Key: acme, Path: filepath.Join(t.TempDir(), "export.db")}
-	_, err := r.config.Store.Export(t.Context(), request)
-	require.NoError(t, err)
-	snapshot, err := NewSnapshot(t.Context(), request.Path)
-	require.NoError(t, err)
-	defer snapshot.Close()
-	require.NoError(t, snapshot.Check(t.Context()))
-	require.NoError(t, r.config.Store.Import(t.Context(), r.acquire(acme), snapshot))
-	content, err := os.ReadFile(r.start(acme).Path())
-	require.NoError(t, err)
-	require.True(t, bytes.Contains(content, []byte("RANDOM ROWID")))
+		request := ExportRequest{Key: acme, Path: filepath.Join(t.TempDir(), "export.db")}
+		_, err := r.config.Store.Export(t.Context(), request)
+		require.NoError(t, err)
+		snapshot, err := NewSnapshot(t.Context(), request.Path)
+		require.NoError(t, err)
+		defer snapshot.Close()
+		require.NoError(t, snapshot.Check(t.Context()))
+		require.NoError(t, r.config.Store.Import(t.Context(), r.acquire(acme), snapshot))
+		content, err := os.ReadFile(r.start(acme).Path())
+		require.NoError(t, err)
+		require.True(t, bytes.Contains(content, []byte("RANDOM ROWID")))
+	})
 }
 
 func TestMissingLocalFileRestartsTheDatabase(t *testing.T) {
-	r := newService(t).replica()
-	o := r.start(acme).write(strings.Split(strings.Repeat("a", 32), "")...)
-	require.NoError(t, os.Remove(o.copy.FilePath(o.chainFiles()[1])))
-	o.commit("b")
-	r.await("the merge has failed the database", func() bool { return o.Context().Err() != nil })
-	require.Len(t, r.start(acme).notes(), 33)
+	onFakeClock(t, func(t *testing.T) {
+		r := newSerialService(t).replica()
+		o := r.start(acme).write(strings.Split(strings.Repeat("a", 32), "")...)
+		require.NoError(t, os.Remove(o.copy.FilePath(o.chainFiles()[1])))
+		o.commit("b")
+		r.await("the merge has failed the database", func() bool { return o.Context().Err() != nil })
+		require.Len(t, r.start(acme).notes(), 33)
+	})
 }
 
 func TestUnreadableLocalFileRestartsTheDatabase(t *testing.T) {
-	r := newService(t).replica()
-	o := r.start(acme).write("a")
-	stored := r.objects.up.Load()
-	release := r.objects.hold(t)
-	o.commit("b")
-	barrier := o.Barrier()
-	r.await("the upload has begun", func() bool { return r.objects.up.Load() > stored })
-	files, _ := filepath.Glob(filepath.Join(string(o.copy.Dir), pages+"*"))
-	require.NoError(t, os.Truncate(files[len(files)-1], 10))
-	release()
-	require.ErrorIs(t, barrier.Wait(t.Context()), ErrNotStored)
-	require.Error(t, o.Context().Err())
-	require.Equal(t, "a", r.start(acme).notes())
+	onFakeClock(t, func(t *testing.T) {
+		r := newSerialService(t).replica()
+		o := r.start(acme).write("a")
+		stored := r.objects.up.Load()
+		release := r.objects.hold(t)
+		o.commit("b")
+		barrier := o.Barrier()
+		r.await("the upload has begun", func() bool { return r.objects.up.Load() > stored })
+		files, _ := filepath.Glob(filepath.Join(string(o.copy.Dir), pages+"*"))
+		require.NoError(t, os.Truncate(files[len(files)-1], 10))
+		release()
+		require.ErrorIs(t, barrier.Wait(t.Context()), ErrNotStored)
+		require.Error(t, o.Context().Err())
+		require.Equal(t, "a", r.start(acme).notes())
+	})
 }
 
 func TestPathOfANeighborCannotBeGuessed(t *testing.T) {
@@ -462,7 +490,7 @@ func TestCommitsBeforeTheAcceptanceAreStoredTogetherOrNever(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			r := newService(t).replica()
 			r.start(acme).write(strings.Fields(before)...).stop()
-			stored, _ := r.files("")
+			stored := r.tenantObjects()
 			migrate := func() owner {
 				o := r.startTentatively(acme)
 				o.commit("b")
@@ -475,7 +503,7 @@ func TestCommitsBeforeTheAcceptanceAreStoredTogetherOrNever(t *testing.T) {
 			}
 
 			migrate().stop()
-			after, _ := r.files("")
+			after := r.tenantObjects()
 			require.Equal(t, stored, after)
 
 			o := migrate()
@@ -489,28 +517,32 @@ func TestCommitsBeforeTheAcceptanceAreStoredTogetherOrNever(t *testing.T) {
 }
 
 func TestNewDatabaseIsAnEmptyFileUntilItsAcceptance(t *testing.T) {
-	r := newService(t).replica()
-	o := r.startTentatively(acme)
-	o.exec("PRAGMA page_size = 8192; PRAGMA auto_vacuum = FULL")
-	o.commit("a")
-	require.NoError(t, o.Accept(t.Context()))
-	o.write("b").stop()
-	o = r.start(acme)
-	require.Equal(t, "ab", o.notes())
-	require.Equal(t, "8192", o.query("PRAGMA page_size"))
-	require.Equal(t, "1", o.query("PRAGMA auto_vacuum"))
+	onFakeClock(t, func(t *testing.T) {
+		r := newSerialService(t).replica()
+		o := r.startTentatively(acme)
+		o.exec("PRAGMA page_size = 8192; PRAGMA auto_vacuum = FULL")
+		o.commit("a")
+		require.NoError(t, o.Accept(t.Context()))
+		o.write("b").stop()
+		o = r.start(acme)
+		require.Equal(t, "ab", o.notes())
+		require.Equal(t, "8192", o.query("PRAGMA page_size"))
+		require.Equal(t, "1", o.query("PRAGMA auto_vacuum"))
+	})
 }
 
 func TestCloseAfterExitReleasesWhenTheStoreHasEverything(t *testing.T) {
-	s := newService(t)
-	o := s.replica().start(acme).write("a")
-	o.commit("b")
-	released := false
-	require.NoError(t, o.CloseAfterExit(t.Context(), func() {
-		released = true
-		require.FileExists(t, o.Path(), "deleting the copy can wait")
-		require.Equal(t, "ab", s.replica().start(acme).notes())
-	}))
-	require.True(t, released)
-	require.NoFileExists(t, o.Path())
+	onFakeClock(t, func(t *testing.T) {
+		s := newSerialService(t)
+		o := s.replica().start(acme).write("a")
+		o.commit("b")
+		released := false
+		require.NoError(t, o.CloseAfterExit(t.Context(), func() {
+			released = true
+			require.FileExists(t, o.Path(), "deleting the copy can wait")
+			require.Equal(t, "ab", s.replica().start(acme).notes())
+		}))
+		require.True(t, released)
+		require.NoFileExists(t, o.Path())
+	})
 }

@@ -5,6 +5,7 @@ package tenantdb
 import (
 	"context"
 	"database/sql"
+	"fmt"
 	"io"
 	"io/fs"
 	"log/slog"
@@ -15,6 +16,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -36,9 +38,8 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const (
-	acme        = "notes/Acme" // the key of the usual tenant
-	waitTimeout = 30 * time.Second
-	pages       = "pages-" // begins the name of each LTX file
+	acme  = "notes/Acme" // the key of the usual tenant
+	pages = "pages-"     // begins the name of each LTX file
 )
 
 // service is a cluster and a store in a directory.
@@ -49,19 +50,33 @@ type service struct {
 	scratch string         // has the local copies and the exports
 	clock   lease.Clock    // of the binding
 	log     logtest.Buffer // of all replicas
+	// patience limits the waits of the test, and those of its replicas for an upload.
+	patience time.Duration
 	// expectsLoss lets a replica end with a kept copy.
 	expectsLoss bool
 }
 
-// newService also marks the test as parallel.
-func newService(t *testing.T) *service {
+// onFakeClock runs a parallel test on the fake clock, on which the machine's speed decides no timeout.
+func onFakeClock(t *testing.T, test func(*testing.T)) {
 	t.Parallel()
-	return newSerialService(t)
+	synctest.Test(t, test)
 }
 
+// newService is for the real clock, which a test needs if SQLite waits for a lock. It marks the test as parallel.
+func newService(t *testing.T) *service {
+	t.Parallel()
+	s := newSerialService(t)
+	s.patience = polltest.Limit()
+	return s
+}
+
+// newSerialService is for the fake clock.
 func newSerialService(t *testing.T) *service {
 	clock := lease.NewSystemClock()
-	return &service{t: t, scratch: memdir.New(t), cluster: leasetest.NewMemory(clock), dir: filepath.Join(memdir.New(t), "store"), clock: clock}
+	return &service{
+		t: t, scratch: memdir.New(t), cluster: leasetest.NewMemory(clock), dir: filepath.Join(memdir.New(t), "store"),
+		clock: clock, patience: DefaultTimeout,
+	}
 }
 
 func (s *service) tempDir() string {
@@ -78,10 +93,27 @@ func (s *service) store(at Location) *Store {
 
 func (s *service) await(what string, holds func() bool) {
 	s.t.Helper()
-	polltest.Eventually(s.t, waitTimeout, what, holds)
+	polltest.Eventually(s.t, s.patience, what, holds)
 }
 
-// files returns the paths of the tenants' objects whose last element begins with prefix, and their size.
+// tenantObjects returns the names of all objects that belong to a tenant: files, markers, history, notes and index.
+func (s *service) tenantObjects() (names []string) {
+	_ = fs.WalkDir(os.DirFS(s.dir), ".", func(name string, entry fs.DirEntry, err error) error {
+		if err == nil && !entry.IsDir() && strings.Contains(name, "/") && !strings.HasPrefix(name, serversDir) {
+			names = append(names, name)
+		}
+		return nil
+	})
+	return names
+}
+
+func (s *service) awaitNoObjects() {
+	s.t.Helper()
+	polltest.Until(s.patience, func() bool { return len(s.tenantObjects()) == 0 })
+	require.Empty(s.t, s.tenantObjects())
+}
+
+// files returns the paths of the objects in tenantsDir whose last element begins with prefix, and their size.
 func (s *service) files(prefix string) (paths []string, bytes int64) {
 	_ = filepath.Walk(filepath.Join(s.dir, tenantsDir), func(path string, info fs.FileInfo, err error) error {
 		if err == nil && !info.IsDir() && strings.HasPrefix(info.Name(), prefix) {
@@ -125,7 +157,7 @@ func (s *service) replica(changes ...func(*Config)) *replica {
 	observed := &observedStore{Store: store.objects.Store}
 	store.objects.Store = observed
 	config := Config{
-		Store: store, TempDir: s.tempDir(), Retention: time.Hour, HistoryBytes: 1 << 30, Timeout: waitTimeout,
+		Store: store, TempDir: s.tempDir(), Retention: time.Hour, HistoryBytes: 1 << 30, Timeout: s.patience,
 		Metrics: NewMetrics(nil), Clock: lease.NewSystemClock(),
 		Log: slog.New(slog.NewTextHandler(io.MultiWriter(s.t.Output(), &s.log), nil)),
 	}
@@ -218,7 +250,7 @@ type connection struct {
 }
 
 func connect(t *testing.T, path string) connection {
-	db, err := sql.Open("sqlite", path+"?_pragma=busy_timeout(30000)&_pragma=synchronous(OFF)")
+	db, err := sql.Open("sqlite", fmt.Sprintf("%s?_pragma=busy_timeout(%d)&_pragma=synchronous(OFF)", path, polltest.Limit().Milliseconds()))
 	require.NoError(t, err)
 	db.SetMaxOpenConns(1)
 	t.Cleanup(func() { _ = db.Close() })

@@ -595,15 +595,18 @@ func TestErasureDeletesTheHistory(t *testing.T) {
 
 func TestErasureDeletesTheDatabaseEvenIfItCannotListTheHistory(t *testing.T) {
 	chronicleTest(t, func(c *chronicle) {
+		c.populate(acme)
 		var broken atomic.Bool
+		c.replica((&brokenArchive{fails: broken.Load}).install)
+		synctest.Wait()
 		broken.Store(true)
-		r := c.replica((&brokenArchive{fails: broken.Load}).install)
-		c.write(r.start(acme), 2).stop()
 		c.forget(acme)
 		c.await("the files are erased", func() bool {
 			paths, _ := c.files(pages)
 			return len(paths) == 0
 		})
+		synctest.Wait()
+		require.NotEmpty(c.t, c.archived(""))
 		broken.Store(false)
 		c.awaitNoObjects()
 	})

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 )
@@ -33,90 +34,102 @@ func (s *service) awaitErased(dir string) {
 }
 
 func TestErasureDeletesOnlyTheKeptCopiesOfItsEpochs(t *testing.T) {
-	s := newService(t)
-	r := s.replica()
-	erased, neighbor := r.keep(acme, "a"), r.keep("notes/other", "b")
-	staging := newSerialService(t).replica(inDirectory(r.config.TempDir)).keep(acme, "c")
-	s.forget(acme)
-	s.awaitErased(erased)
+	onFakeClock(t, func(t *testing.T) {
+		s := newSerialService(t)
+		r := s.replica()
+		erased, neighbor := r.keep(acme, "a"), r.keep("notes/other", "b")
+		staging := newSerialService(t).replica(inDirectory(r.config.TempDir)).keep(acme, "c")
+		s.forget(acme)
+		s.awaitErased(erased)
 
-	newer := r.keep(acme, "d")
-	require.NoError(t, r.erase(t.Context(), acme))
-	for _, dir := range []string{neighbor, staging, newer} {
-		require.DirExists(t, dir)
-	}
-	require.ErrorContains(t, r.Close(), "data of 2 databases")
+		newer := r.keep(acme, "d")
+		require.NoError(t, r.erase(t.Context(), acme))
+		for _, dir := range []string{neighbor, staging, newer} {
+			require.DirExists(t, dir)
+		}
+		require.ErrorContains(t, r.Close(), "data of 2 databases")
+	})
 }
 
 func TestErasureDeletesTheKeptCopyOfAnEarlierProcess(t *testing.T) {
-	s := newService(t)
-	first := s.replica()
-	dir := first.keep(acme, "a")
-	require.ErrorContains(t, first.Close(), acme+" is kept in "+dir)
-	s.forget(acme)
-	s.replica(inDirectory(first.config.TempDir))
-	s.awaitErased(dir)
+	onFakeClock(t, func(t *testing.T) {
+		s := newSerialService(t)
+		first := s.replica()
+		dir := first.keep(acme, "a")
+		require.ErrorContains(t, first.Close(), acme+" is kept in "+dir)
+		s.forget(acme)
+		s.replica(inDirectory(first.config.TempDir))
+		s.awaitErased(dir)
+	})
 }
 
 func TestErasureDeletesAKeptCopyWithoutTheStore(t *testing.T) {
-	s := newService(t)
-	r := s.replica()
-	dir := r.keep(acme, "a")
-	s.unmount()
-	s.forget(acme)
-	s.awaitErased(dir)
-	require.NoError(t, r.Close())
+	onFakeClock(t, func(t *testing.T) {
+		s := newSerialService(t)
+		r := s.replica()
+		dir := r.keep(acme, "a")
+		s.unmount()
+		s.forget(acme)
+		s.awaitErased(dir)
+		require.NoError(t, r.Close())
+	})
 }
 
 func TestErasureDeletesWhatAnEditHasLeft(t *testing.T) {
-	s := newSerialService(t)
-	r := s.replica()
-	t.Setenv("TMPDIR", r.config.TempDir)
-	begin := func() *Edit {
-		r.start(acme).write("a").stop()
-		edit, err := r.config.Store.BeginEdit(t.Context(), s.acquire(acme))
-		require.NoError(t, err)
-		t.Cleanup(edit.Close)
-		return edit
-	}
-	keep := func(edit *Edit) (dir string) {
-		path, err := edit.Keep()
-		require.NoError(t, err)
-		return filepath.Dir(path)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		s := newSerialService(t)
+		r := s.replica()
+		t.Setenv("TMPDIR", r.config.TempDir)
+		begin := func() *Edit {
+			r.start(acme).write("a").stop()
+			edit, err := r.config.Store.BeginEdit(t.Context(), s.acquire(acme))
+			require.NoError(t, err)
+			t.Cleanup(edit.Close)
+			return edit
+		}
+		keep := func(edit *Edit) (dir string) {
+			path, err := edit.Keep()
+			require.NoError(t, err)
+			return filepath.Dir(path)
+		}
 
-	failed := keep(begin())
-	suspended := begin()
-	killed := filepath.Join(r.config.TempDir, "leasenode-sqlite-KILLED", "other", "A")
-	require.NoError(t, os.MkdirAll(killed, 0o700))
-	s.forget(acme)
-	s.awaitErased(failed)
-	require.DirExists(t, killed, "a killed proxy may have the only copy of another tenant")
+		failed := keep(begin())
+		suspended := begin()
+		killed := filepath.Join(r.config.TempDir, "leasenode-sqlite-KILLED", "other", "A")
+		require.NoError(t, os.MkdirAll(killed, 0o700))
+		s.forget(acme)
+		s.awaitErased(failed)
+		require.DirExists(t, killed, "a killed proxy may have the only copy of another tenant")
 
-	late := keep(suspended)
-	require.NoError(t, r.cleanUp(t.Context()))
-	s.awaitErased(late)
+		late := keep(suspended)
+		require.NoError(t, r.cleanUp(t.Context()))
+		s.awaitErased(late)
+	})
 }
 
 // The first release has kept such copies.
 func TestKeptCopyWithoutALabelIsReportedAndStays(t *testing.T) {
-	s := newService(t)
-	first := s.replica()
-	dir := first.keep(acme, "a")
-	require.Error(t, first.Close())
-	require.NoError(t, os.Remove(dir+"/tenant.json"))
+	onFakeClock(t, func(t *testing.T) {
+		s := newSerialService(t)
+		first := s.replica()
+		dir := first.keep(acme, "a")
+		require.Error(t, first.Close())
+		require.NoError(t, os.Remove(dir+"/tenant.json"))
 
-	r := s.replica(inDirectory(first.config.TempDir))
-	require.Regexp(t, "does not name its tenant.*"+dir, s.log.String())
-	s.forget(acme)
-	require.NoError(t, r.erase(t.Context(), acme))
-	require.DirExists(t, dir)
+		r := s.replica(inDirectory(first.config.TempDir))
+		require.Regexp(t, "does not name its tenant.*"+dir, s.log.String())
+		s.forget(acme)
+		require.NoError(t, r.erase(t.Context(), acme))
+		require.DirExists(t, dir)
+	})
 }
 
 func TestCloseSucceedsOnceTheKeptCopyIsDeleted(t *testing.T) {
-	r := newService(t).replica()
-	require.NoError(t, os.RemoveAll(r.keep(acme, "a")))
-	require.NoError(t, r.Close())
+	onFakeClock(t, func(t *testing.T) {
+		r := newSerialService(t).replica()
+		require.NoError(t, os.RemoveAll(r.keep(acme, "a")))
+		require.NoError(t, r.Close())
+	})
 }
 
 func TestFloorCoversOnlyTheCopiesOfItsOwnService(t *testing.T) {

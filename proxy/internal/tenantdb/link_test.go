@@ -11,10 +11,12 @@ import (
 )
 
 func TestLinkIsNotCreatedWithoutTheLease(t *testing.T) {
-	held := newService(t).acquire(acme)
-	require.NoError(t, held.Release(t.Context()))
-	dir := t.TempDir()
-	require.Error(t, link{path: filepath.Join(dir, "app.db"), target: "former"}.create(held))
-	entries, _ := os.ReadDir(dir)
-	require.Empty(t, entries)
+	onFakeClock(t, func(t *testing.T) {
+		held := newSerialService(t).acquire(acme)
+		require.NoError(t, held.Release(t.Context()))
+		dir := t.TempDir()
+		require.Error(t, link{path: filepath.Join(dir, "app.db"), target: "former"}.create(held))
+		entries, _ := os.ReadDir(dir)
+		require.Empty(t, entries)
+	})
 }

@@ -115,7 +115,7 @@ func (s *service) replicaAt(n network, address string) *replica {
 	store := s.at(n, address)
 	require.NoError(s.t, s.join(store))
 	m, err := NewManager(Config{
-		Store: store, TempDir: s.t.TempDir(), Retention: time.Hour, Timeout: waitTimeout,
+		Store: store, TempDir: s.t.TempDir(), Retention: time.Hour, Timeout: s.patience,
 		Metrics: NewMetrics(nil), Clock: s.clock, Log: slog.New(slog.DiscardHandler),
 	})
 	require.NoError(s.t, err)
@@ -461,10 +461,10 @@ func TestAdoptionListsAnAliasForProxiesThatCannotProveIt(t *testing.T) {
 }
 
 func TestListOfServersIsBounded(t *testing.T) {
-	for _, host := range []string{"short", strings.Repeat("&", 300)} {
+	for _, lengths := range [][]int{{5}, {300}, {1, 1, 1, 1, 1, 1, 300, 2, 40, 300}} {
 		var l serverList
 		for i := range 2 * maxServers {
-			newest := listedServer{ID: fmt.Sprint(i), Name: host, Host: "h"}
+			newest := listedServer{ID: fmt.Sprint(i), Name: strings.Repeat("&", lengths[i%len(lengths)]), Host: "h"}
 			l = l.with(newest)
 			require.True(t, l.has(newest))
 			require.LessOrEqual(t, len(l.Servers), maxServers)

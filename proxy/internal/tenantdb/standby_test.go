@@ -37,44 +37,48 @@ func (r *replica) cachedCopy() cached {
 
 // A takeover that decoded the snapshot again would find it corrupt, and download it.
 func TestStandbyDecodesOnlyWhatIsNew(t *testing.T) {
-	s := newService(t)
-	leader := s.replica()
-	o := leader.start(acme).grow(largeBytes).write("a")
-	r := s.startStandby()
-	entry := r.cachedCopy()
-	for _, f := range entry.chain {
-		if f.Size > largeBytes {
-			require.NoError(t, os.WriteFile(entry.dir.FilePath(f), make([]byte, f.Size), 0o600))
+	onFakeClock(t, func(t *testing.T) {
+		s := newSerialService(t)
+		leader := s.replica()
+		o := leader.start(acme).grow(largeBytes).write("a")
+		r := s.startStandby()
+		entry := r.cachedCopy()
+		for _, f := range entry.chain {
+			if f.Size > largeBytes {
+				require.NoError(t, os.WriteFile(entry.dir.FilePath(f), make([]byte, f.Size), 0o600))
+			}
 		}
-	}
-	r.objects.down.Store(0)
+		r.objects.down.Store(0)
 
-	o.write(strings.Split(strings.Repeat("b", 40), "")...) // which are merged
-	require.NoError(t, r.refreshCopy())
-	o.write("c").stop()
-	leader.start(acme).write("d").stop()
-	require.NoError(t, r.refreshCopy())
-	leader.start(acme).write("e") // its upload absorbs the standby's version
-	require.Equal(t, "a"+strings.Repeat("b", 40)+"cde", r.start(acme).notes())
-	require.Less(t, r.objects.down.Load(), int64(largeBytes/10))
+		o.write(strings.Split(strings.Repeat("b", 40), "")...) // which are merged
+		require.NoError(t, r.refreshCopy())
+		o.write("c").stop()
+		leader.start(acme).write("d").stop()
+		require.NoError(t, r.refreshCopy())
+		leader.start(acme).write("e") // its upload absorbs the standby's version
+		require.Equal(t, "a"+strings.Repeat("b", 40)+"cde", r.start(acme).notes())
+		require.Less(t, r.objects.down.Load(), int64(largeBytes/10))
+	})
 }
 
 func TestStandbyKeepsItsCopyThroughAFailure(t *testing.T) {
-	s := newService(t)
-	o := s.replica().start(acme).grow(largeBytes).write("a")
-	store := new(interruptedStore)
-	r := s.startStandby(store.install)
-	o.write("b")
-	var mount func()
-	store.beforeGet = func() {
-		store.beforeGet = nil
-		mount = s.unmount()
-	}
-	require.ErrorIs(t, r.refreshCopy(), objects.ErrMissingStore)
-	mount()
-	require.FileExists(t, r.cachedCopy().dir.Path())
-	require.Equal(t, "ab", r.start(acme).notes())
-	require.InEpsilon(t, largeBytes, r.objects.down.Load(), 0.05)
+	onFakeClock(t, func(t *testing.T) {
+		s := newSerialService(t)
+		o := s.replica().start(acme).grow(largeBytes).write("a")
+		store := new(interruptedStore)
+		r := s.startStandby(store.install)
+		o.write("b")
+		var mount func()
+		store.beforeGet = func() {
+			store.beforeGet = nil
+			mount = s.unmount()
+		}
+		require.ErrorIs(t, r.refreshCopy(), objects.ErrMissingStore)
+		mount()
+		require.FileExists(t, r.cachedCopy().dir.Path())
+		require.Equal(t, "ab", r.start(acme).notes())
+		require.InEpsilon(t, largeBytes, r.objects.down.Load(), 0.05)
+	})
 }
 
 func TestStandbyWithADamagedCopyRestoresTheHead(t *testing.T) {
@@ -88,33 +92,37 @@ func TestStandbyWithADamagedCopyRestoresTheHead(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newService(t)
-			s.replica().start(acme).grow(largeBytes).write("original")
-			for _, refreshes := range []bool{false, true} {
-				r := s.startStandby()
-				require.NoError(t, damage(r.cachedCopy()))
-				if refreshes {
-					require.NoError(t, r.refreshCopy())
+			onFakeClock(t, func(t *testing.T) {
+				s := newSerialService(t)
+				s.replica().start(acme).grow(largeBytes).write("original")
+				for _, refreshes := range []bool{false, true} {
+					r := s.startStandby()
+					require.NoError(t, damage(r.cachedCopy()))
+					if refreshes {
+						require.NoError(t, r.refreshCopy())
+					}
+					require.Equal(t, "original", r.start(acme).notes())
 				}
-				require.Equal(t, "original", r.start(acme).notes())
-			}
+			})
 		})
 	}
 }
 
 // The standby has seen an upload that the next owner has excluded, and whose page nothing later changes.
 func TestStandbyForgetsAStray(t *testing.T) {
-	s := newService(t)
-	o := s.replica().start(acme).write("a").grow(largeBytes).write("b") // no later upload absorbs "a"
-	r := s.startStandby()
-	stray := o.lastFile()
-	path := s.dir + "/" + o.tenant.fileName(stray)
-	require.NoError(t, os.Rename(path, s.dir+".late"))
-	next := s.replica().start(acme)
-	next.exec("CREATE TABLE other AS SELECT randomblob(100000)")
-	next.flush()
-	require.NoError(t, os.Rename(s.dir+".late", path))
-	require.Equal(t, "a", r.start(acme).notes())
+	onFakeClock(t, func(t *testing.T) {
+		s := newSerialService(t)
+		o := s.replica().start(acme).write("a").grow(largeBytes).write("b") // no later upload absorbs "a"
+		r := s.startStandby()
+		stray := o.lastFile()
+		path := s.dir + "/" + o.tenant.fileName(stray)
+		require.NoError(t, os.Rename(path, s.dir+".late"))
+		next := s.replica().start(acme)
+		next.exec("CREATE TABLE other AS SELECT randomblob(100000)")
+		next.flush()
+		require.NoError(t, os.Rename(s.dir+".late", path))
+		require.Equal(t, "a", r.start(acme).notes())
+	})
 }
 
 // The leader's host is lost, so the standby has the only copy.
@@ -124,58 +132,64 @@ func TestStandbyReportsVanishedObjectsAndStoresThemAgain(t *testing.T) {
 		"last upload": 1,
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newService(t)
-			o := s.replica().start(acme).write("a", "b")
-			r := s.startStandby()
-			require.NoError(t, os.Remove(s.dir+"/"+o.tenant.fileName(o.chainFiles()[vanished])))
-			require.ErrorIs(t, r.refreshCopy(), ErrCorrupt)
-			mount := s.unmount()
-			require.Error(t, r.refreshCopy())
-			mount()
-			require.NotContains(t, s.log.String(), "has vanished", "it does not hold the lease yet")
-			require.Equal(t, "ab", r.start(acme).notes())
-			require.Equal(t, "ab", s.replica().start(acme).notes())
+			onFakeClock(t, func(t *testing.T) {
+				s := newSerialService(t)
+				o := s.replica().start(acme).write("a", "b")
+				r := s.startStandby()
+				require.NoError(t, os.Remove(s.dir+"/"+o.tenant.fileName(o.chainFiles()[vanished])))
+				require.ErrorIs(t, r.refreshCopy(), ErrCorrupt)
+				mount := s.unmount()
+				require.Error(t, r.refreshCopy())
+				mount()
+				require.NotContains(t, s.log.String(), "has vanished", "it does not hold the lease yet")
+				require.Equal(t, "ab", r.start(acme).notes())
+				require.Equal(t, "ab", s.replica().start(acme).notes())
+			})
 		})
 	}
 }
 
 // The copy lacks "b", so it must not become the head. But it may be all that is left, which only a holder can tell.
 func TestStandbyKeepsTheCopyOfAnAbsentTenantOnlyAtATakeover(t *testing.T) {
-	s := newService(t)
-	s.expectsLoss = true
-	o := s.replica().start(acme).write("a")
-	successor, bystander := s.startStandby(), s.startStandby()
-	o.write("b")
-	require.NoError(t, os.RemoveAll(s.dir+"/"+o.tenant.dir))
-	require.ErrorIs(t, bystander.refreshCopy(), ErrCorrupt)
-	require.NoError(t, bystander.Close())
-	require.Empty(t, bystander.keptNotes())
+	onFakeClock(t, func(t *testing.T) {
+		s := newSerialService(t)
+		s.expectsLoss = true
+		o := s.replica().start(acme).write("a")
+		successor, bystander := s.startStandby(), s.startStandby()
+		o.write("b")
+		require.NoError(t, os.RemoveAll(s.dir+"/"+o.tenant.dir))
+		require.ErrorIs(t, bystander.refreshCopy(), ErrCorrupt)
+		require.NoError(t, bystander.Close())
+		require.Empty(t, bystander.keptNotes())
 
-	for range 2 {
-		require.ErrorIs(t, successor.startError(acme), ErrCorrupt)
-	}
-	require.NotContains(t, s.log.String(), "has vanished")
-	require.Equal(t, []string{"a"}, successor.keptNotes())
+		for range 2 {
+			require.ErrorIs(t, successor.startError(acme), ErrCorrupt)
+		}
+		require.NotContains(t, s.log.String(), "has vanished")
+		require.Equal(t, []string{"a"}, successor.keptNotes())
+	})
 }
 
 // The leader merges and deletes a small file while the standby is downloading a large one before it.
 func TestStandbyDownloadsALargeFileOnceWhileOthersAreDeleted(t *testing.T) {
-	s := newService(t)
-	o := s.replica().start(acme).grow(4 * largeBytes).write("a")
-	store := new(gappyStore)
-	r := s.startStandby(func(c *Config) {
-		store.Store = c.Store.objects.Store
-		c.Store.objects.Store = store
-	})
-	o.exec("CREATE TABLE migrated AS SELECT randomblob(?)", largeBytes)
-	o.write("b", "c")
-	store.deleted = o.tenant.fileName(o.lastFile())
-	store.missed = make(chan struct{})
-	r.objects.down.Store(0)
+	onFakeClock(t, func(t *testing.T) {
+		s := newSerialService(t)
+		o := s.replica().start(acme).grow(4 * largeBytes).write("a")
+		store := new(gappyStore)
+		r := s.startStandby(func(c *Config) {
+			store.Store = c.Store.objects.Store
+			c.Store.objects.Store = store
+		})
+		o.exec("CREATE TABLE migrated AS SELECT randomblob(?)", largeBytes)
+		o.write("b", "c")
+		store.deleted = o.tenant.fileName(o.lastFile())
+		store.missed = make(chan struct{})
+		r.objects.down.Store(0)
 
-	require.NoError(t, r.refreshCopy())
-	require.Equal(t, "abc", r.start(acme).notes())
-	require.InEpsilon(t, largeBytes, r.objects.down.Load(), 0.1)
+		require.NoError(t, r.refreshCopy())
+		require.Equal(t, "abc", r.start(acme).notes())
+		require.InEpsilon(t, largeBytes, r.objects.down.Load(), 0.1)
+	})
 }
 
 // gappyStore lacks a file at the first attempt to read it. Until then, it delays the other files.
@@ -204,18 +218,20 @@ func (s *gappyStore) Get(ctx context.Context, name string, part objects.Range) (
 
 // An ordinary entry would be evicted, and a standby would then download the database again and again.
 func TestStandbyYieldsOnlyToAFullDisk(t *testing.T) {
-	s := newService(t)
-	s.replica().start(acme).grow(largeBytes)
-	disk := new(limitedDisk)
-	disk.free.Store(3 * largeBytes)
-	r := s.startStandby(func(c *Config) { c.Disk = disk })
-	disk.free.Store(largeBytes)
-	require.NoError(t, r.CheckDisk(t.Context()))
-	require.NoError(t, r.refreshCopy())
-	require.InEpsilon(t, largeBytes, r.objects.down.Load(), 0.05)
+	onFakeClock(t, func(t *testing.T) {
+		s := newSerialService(t)
+		s.replica().start(acme).grow(largeBytes)
+		disk := new(limitedDisk)
+		disk.free.Store(3 * largeBytes)
+		r := s.startStandby(func(c *Config) { c.Disk = disk })
+		disk.free.Store(largeBytes)
+		require.NoError(t, r.CheckDisk(t.Context()))
+		require.NoError(t, r.refreshCopy())
+		require.InEpsilon(t, largeBytes, r.objects.down.Load(), 0.05)
 
-	disk.free.Store(0)
-	require.NoError(t, r.CheckDisk(t.Context()))
-	require.Empty(t, r.localFiles())
-	require.ErrorContains(t, r.refreshCopy(), "does not fit in TMPDIR")
+		disk.free.Store(0)
+		require.NoError(t, r.CheckDisk(t.Context()))
+		require.Empty(t, r.localFiles())
+		require.ErrorContains(t, r.refreshCopy(), "does not fit in TMPDIR")
+	})
 }

@@ -71,14 +71,16 @@ func hangDeletions(t *testing.T) (*interruptedStore, <-chan []string) {
 }
 
 func TestFormerOwnerCannotOverwriteItsSuccessor(t *testing.T) {
-	s := newService(t)
-	former := s.replica().start(acme).write("a")
-	next := s.replica().start(acme)
-	former.write("x")
-	next.write("b")
-	former.write("y", "z")
-	require.NoError(t, former.Close(t.Context()))
-	require.Equal(t, "ab", s.replica().start(acme).notes())
+	onFakeClock(t, func(t *testing.T) {
+		s := newSerialService(t)
+		former := s.replica().start(acme).write("a")
+		next := s.replica().start(acme)
+		former.write("x")
+		next.write("b")
+		former.write("y", "z")
+		require.NoError(t, former.Close(t.Context()))
+		require.Equal(t, "ab", s.replica().start(acme).notes())
+	})
 }
 
 // evictingCluster rejects the renewals of a lease as it would after an eviction.
@@ -157,24 +159,28 @@ func TestUploadBeginsOnlyWhileTheLeaseRuns(t *testing.T) {
 
 // The former owner's clock has stopped, so only the store shows that it has a successor.
 func TestOpenRejectsAFormerOwner(t *testing.T) {
-	r := newService(t).replica()
-	former := r.acquire(acme)
-	r.replica().start(acme).write("a")
-	_, err := r.Open(t.Context(), former)
-	require.Error(t, err)
+	onFakeClock(t, func(t *testing.T) {
+		r := newSerialService(t).replica()
+		former := r.acquire(acme)
+		r.replica().start(acme).write("a")
+		_, err := r.Open(t.Context(), former)
+		require.Error(t, err)
+	})
 }
 
 // A second copy would number its uploads from 1 again, and overwrite those of the first.
 func TestOpenSucceedsOncePerEpoch(t *testing.T) {
-	r := newService(t).replica()
-	o := r.start(acme).write("a")
-	_, err := r.Open(t.Context(), o.lease)
-	require.Error(t, err)
-	o.write("b")
-	require.NoError(t, o.Close(t.Context()))
-	_, err = r.Open(t.Context(), o.lease)
-	require.Error(t, err)
-	require.Equal(t, "ab", r.start(acme).notes())
+	onFakeClock(t, func(t *testing.T) {
+		r := newSerialService(t).replica()
+		o := r.start(acme).write("a")
+		_, err := r.Open(t.Context(), o.lease)
+		require.Error(t, err)
+		o.write("b")
+		require.NoError(t, o.Close(t.Context()))
+		_, err = r.Open(t.Context(), o.lease)
+		require.Error(t, err)
+		require.Equal(t, "ab", r.start(acme).notes())
+	})
 }
 
 // The lease ends just before a download. If the next owner has deleted that file, the store is still not corrupt.
@@ -214,20 +220,22 @@ func (s unerasableStore) Put(ctx context.Context, name string, content *io.Secti
 
 // No erasure begins, so only the forgotten floor keeps the old objects from being restored.
 func TestForgetDuringAnUploadLeavesAnEmptyDatabase(t *testing.T) {
-	r := newService(t).replica(func(c *Config) { c.Store.objects.Store = unerasableStore{c.Store.objects.Store} })
-	o := r.start(acme).write("a")
-	release := r.objects.hold(t)
-	r.objects.requests.Store(0)
-	o.commit("late")
-	r.await("the upload has begun", func() bool { return r.objects.requests.Load() > 0 })
-	require.NoError(t, o.lease.Forget(t.Context()))
-	release()
-	require.ErrorIs(t, o.Barrier().Wait(t.Context()), ErrNotStored)
-	o.stop()
+	onFakeClock(t, func(t *testing.T) {
+		r := newSerialService(t).replica(func(c *Config) { c.Store.objects.Store = unerasableStore{c.Store.objects.Store} })
+		o := r.start(acme).write("a")
+		release := r.objects.hold(t)
+		r.objects.requests.Store(0)
+		o.commit("late")
+		r.await("the upload has begun", func() bool { return r.objects.requests.Load() > 0 })
+		require.NoError(t, o.lease.Forget(t.Context()))
+		release()
+		require.ErrorIs(t, o.Barrier().Wait(t.Context()), ErrNotStored)
+		o.stop()
 
-	require.Empty(t, r.start(acme).notes())
-	r.start(acme).write("b")
-	require.Equal(t, "b", r.start(acme).notes())
+		require.Empty(t, r.start(acme).notes())
+		r.start(acme).write("b")
+		require.Equal(t, "b", r.start(acme).notes())
+	})
 }
 
 // A deletion can stop after any object, in any order, and while its owner keeps writing.
@@ -237,20 +245,22 @@ func TestDeletionOfPartOfTheGarbageKeepsTheHead(t *testing.T) {
 		"backward": slices.Reverse[[]string],
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newService(t)
-			s.replica().start(acme).write("a", "b", "c").stop()
-			store, garbage := hangDeletions(t)
-			o := s.replica(withoutHistory, store.install).start(acme).write("d")
-			names := <-garbage
-			require.Greater(t, len(names), 2)
-			o.write("e")
-			reorder(names)
-			for _, name := range names {
-				require.NoError(t, os.Remove(filepath.Join(s.dir, name)))
-				notes, err := s.export(time.Time{})
-				require.NoError(t, err, name)
-				require.Equal(t, "abcde", notes, name)
-			}
+			onFakeClock(t, func(t *testing.T) {
+				s := newSerialService(t)
+				s.replica().start(acme).write("a", "b", "c").stop()
+				store, garbage := hangDeletions(t)
+				o := s.replica(withoutHistory, store.install).start(acme).write("d")
+				names := <-garbage
+				require.Greater(t, len(names), 2)
+				o.write("e")
+				reorder(names)
+				for _, name := range names {
+					require.NoError(t, os.Remove(filepath.Join(s.dir, name)))
+					notes, err := s.export(time.Time{})
+					require.NoError(t, err, name)
+					require.Equal(t, "abcde", notes, name)
+				}
+			})
 		})
 	}
 }

@@ -33,14 +33,16 @@ func TestCloseStoresVanishedFilesAgain(t *testing.T) {
 		"all":       func(paths []string) error { return os.RemoveAll(filepath.Dir(paths[0])) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newService(t).replica()
-			o := r.start(acme).write("a", "b", "c")
-			paths, _ := r.files(pages)
-			require.NoError(t, damage(paths))
-			o.stop()
-			require.NoError(t, r.Close())
-			require.Contains(t, r.log.String(), "has vanished")
-			require.Equal(t, "abc", r.service.replica().start(acme).notes())
+			onFakeClock(t, func(t *testing.T) {
+				r := newSerialService(t).replica()
+				o := r.start(acme).write("a", "b", "c")
+				paths, _ := r.files(pages)
+				require.NoError(t, damage(paths))
+				o.stop()
+				require.NoError(t, r.Close())
+				require.Contains(t, r.log.String(), "has vanished")
+				require.Equal(t, "abc", r.service.replica().start(acme).notes())
+			})
 		})
 	}
 }
@@ -68,92 +70,104 @@ func TestFormerOwnerRepairsAndKeepsNothing(t *testing.T) {
 		},
 		"erased": func(s *service, _ owner) {
 			require.NoError(s.t, s.acquire(acme).Forget(s.t.Context()))
-			s.await("it is erased", func() bool { paths, _ := s.files(""); return len(paths) == 0 })
+			s.awaitNoObjects()
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newService(t)
-			former := s.replica()
-			o := former.start(acme).write("a", "b")
-			event(s, o)
-			require.NoError(t, o.audit(t.Context()))
-			require.NoError(t, former.Close())
-			require.NotContains(t, s.log.String(), "has vanished")
-			require.Empty(t, former.keptNotes())
+			onFakeClock(t, func(t *testing.T) {
+				s := newSerialService(t)
+				former := s.replica()
+				o := former.start(acme).write("a", "b")
+				event(s, o)
+				require.NoError(t, o.audit(t.Context()))
+				require.NoError(t, former.Close())
+				require.NotContains(t, s.log.String(), "has vanished")
+				require.Empty(t, former.keptNotes())
+			})
 		})
 	}
 }
 
 // The marker would be the only object, and so vouch for the former owner's cached copy.
 func TestFormerOwnerMarksNoFinalVersion(t *testing.T) {
-	s := newService(t)
-	s.expectsLoss = true
-	former := s.replica()
-	o := former.start(acme).grow(largeBytes).write("a")
-	s.replica().start(acme).write("b").stop()
-	require.NoError(t, os.RemoveAll(s.dir+"/"+o.tenant.dir))
-	require.Error(t, o.lease.Renew(t.Context()))
-	require.NoError(t, o.Close(t.Context()))
-	require.ErrorIs(t, former.startError(acme), ErrCorrupt)
+	onFakeClock(t, func(t *testing.T) {
+		s := newSerialService(t)
+		s.expectsLoss = true
+		former := s.replica()
+		o := former.start(acme).grow(largeBytes).write("a")
+		s.replica().start(acme).write("b").stop()
+		require.NoError(t, os.RemoveAll(s.dir+"/"+o.tenant.dir))
+		require.Error(t, o.lease.Renew(t.Context()))
+		require.NoError(t, o.Close(t.Context()))
+		require.ErrorIs(t, former.startError(acme), ErrCorrupt)
+	})
 }
 
 func TestStandbyRepairsATruncatedObjectAtItsTakeover(t *testing.T) {
 	for _, size := range []int64{0, 50, 150} {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
-			s := newService(t)
-			o := s.replica().start(acme).write("a", "b", "c")
-			o.stop()
-			standby := s.startStandby()
-			require.Greater(t, o.chainFiles()[1].Size, size)
-			require.NoError(t, os.Truncate(s.dir+"/"+o.tenant.fileName(o.chainFiles()[1]), size))
-			require.ErrorIs(t, standby.refreshCopy(), ErrCorrupt)
-			require.Equal(t, "abc", standby.start(acme).notes())
-			require.Equal(t, "abc", s.replica().start(acme).notes())
+			onFakeClock(t, func(t *testing.T) {
+				s := newSerialService(t)
+				o := s.replica().start(acme).write("a", "b", "c")
+				o.stop()
+				standby := s.startStandby()
+				require.Greater(t, o.chainFiles()[1].Size, size)
+				require.NoError(t, os.Truncate(s.dir+"/"+o.tenant.fileName(o.chainFiles()[1]), size))
+				require.ErrorIs(t, standby.refreshCopy(), ErrCorrupt)
+				require.Equal(t, "abc", standby.start(acme).notes())
+				require.Equal(t, "abc", s.replica().start(acme).notes())
+			})
 		})
 	}
 }
 
 func TestOwnerRepairsNothingThatItHasForgotten(t *testing.T) {
-	r := newService(t).replica()
-	o := r.start(acme).write("a")
-	require.NoError(t, o.lease.Forget(t.Context()))
-	r.await("it is erased", func() bool { paths, _ := r.files(""); return len(paths) == 0 })
-	require.NoError(t, r.Close())
-	require.NotContains(t, r.log.String(), "has vanished")
-	require.Empty(t, r.keptNotes())
+	onFakeClock(t, func(t *testing.T) {
+		r := newSerialService(t).replica()
+		o := r.start(acme).write("a")
+		require.NoError(t, o.lease.Forget(t.Context()))
+		r.awaitNoObjects()
+		require.NoError(t, r.Close())
+		require.NotContains(t, r.log.String(), "has vanished")
+		require.Empty(t, r.keptNotes())
+	})
 }
 
 // Somebody else has forgotten the owner's epoch, and only the watch has told the owner.
 func TestOwnerRepairsNothingBelowTheWatchedFloor(t *testing.T) {
-	r := newService(t).replica()
-	cluster := leasetest.NewFaulty(r.service.cluster)
-	h, err := holder.New(cluster, holder.Config{TTL: time.Hour})
-	require.NoError(t, err)
-	defer h.Close()
-	held, err := h.Acquire(t.Context(), acme)
-	require.NoError(t, err)
-	d, err := r.Open(t.Context(), held)
-	require.NoError(t, err)
-	owner{d, connect(t, d.Path())}.write("a")
+	onFakeClock(t, func(t *testing.T) {
+		r := newSerialService(t).replica()
+		cluster := leasetest.NewFaulty(r.service.cluster)
+		h, err := holder.New(cluster, holder.Config{TTL: time.Hour})
+		require.NoError(t, err)
+		defer h.Close()
+		held, err := h.Acquire(t.Context(), acme)
+		require.NoError(t, err)
+		d, err := r.Open(t.Context(), held)
+		require.NoError(t, err)
+		owner{d, connect(t, d.Path())}.write("a")
 
-	cluster.FailAll(leasetest.Renew, leasetest.Fault{Err: lease.ErrUnavailable})
-	_, err = cluster.Forget(t.Context(), lease.ForgetRequest{Key: acme, Owner: held.Owner(), Epoch: held.Epoch()})
-	require.NoError(t, err)
-	r.await("it is erased", func() bool { paths, _ := r.files(""); return len(paths) == 0 })
-	require.NoError(t, r.Close())
-	require.NotContains(t, r.log.String(), "has vanished")
+		cluster.FailAll(leasetest.Renew, leasetest.Fault{Err: lease.ErrUnavailable})
+		_, err = cluster.Forget(t.Context(), lease.ForgetRequest{Key: acme, Owner: held.Owner(), Epoch: held.Epoch()})
+		require.NoError(t, err)
+		r.awaitNoObjects()
+		require.NoError(t, r.Close())
+		require.NotContains(t, r.log.String(), "has vanished")
+	})
 }
 
 func TestStartRetriesARepairFromTheCache(t *testing.T) {
-	r, store := newService(t).withImpairedStore()
-	o := r.start(acme).grow(largeBytes).write("a")
-	o.stop()
-	require.NoError(t, os.Remove(r.dir+"/"+o.tenant.fileName(o.chainFiles()[0])))
-	store.readOnly.Store(true)
-	require.ErrorIs(t, r.startError(acme), fs.ErrPermission)
-	store.readOnly.Store(false)
-	require.Equal(t, "a", r.start(acme).notes())
-	require.Empty(t, r.keptNotes())
+	onFakeClock(t, func(t *testing.T) {
+		r, store := newSerialService(t).withImpairedStore()
+		o := r.start(acme).grow(largeBytes).write("a")
+		o.stop()
+		require.NoError(t, os.Remove(r.dir+"/"+o.tenant.fileName(o.chainFiles()[0])))
+		store.readOnly.Store(true)
+		require.ErrorIs(t, r.startError(acme), fs.ErrPermission)
+		store.readOnly.Store(false)
+		require.Equal(t, "a", r.start(acme).notes())
+		require.Empty(t, r.keptNotes())
+	})
 }
 
 func TestCloseKeepsADatabaseOnlyIfALossCannotBeRepaired(t *testing.T) {
@@ -196,24 +210,26 @@ func TestCloseKeepsADatabaseOnlyIfALossCannotBeRepaired(t *testing.T) {
 
 // The former owner has only read, so no marker of its own names the last version.
 func TestRepairThatOutlastsItsLeaseHidesNoWrite(t *testing.T) {
-	s := newService(t)
-	s.expectsLoss = true
-	former := s.replica()
-	former.start(acme).write("a", "b", "c").stop()
-	o := former.start(acme)
-	require.NoError(t, os.RemoveAll(s.dir+"/"+o.tenant.dir))
-	release := former.objects.hold(t)
-	before := former.objects.up.Load()
-	closed := make(chan error)
-	go func() { closed <- o.Close(t.Context()) }()
-	s.await("the repair has begun", func() bool { return former.objects.up.Load() > before })
+	onFakeClock(t, func(t *testing.T) {
+		s := newSerialService(t)
+		s.expectsLoss = true
+		former := s.replica()
+		former.start(acme).write("a", "b", "c").stop()
+		o := former.start(acme)
+		require.NoError(t, os.RemoveAll(s.dir+"/"+o.tenant.dir))
+		release := former.objects.hold(t)
+		before := former.objects.up.Load()
+		closed := make(chan error)
+		go func() { closed <- o.Close(t.Context()) }()
+		s.await("the repair has begun", func() bool { return former.objects.up.Load() > before })
 
-	held := s.acquire(acme)
-	release()
-	require.NoError(t, <-closed)
-	_, err := s.replica().Open(t.Context(), held)
-	require.ErrorIs(t, err, ErrCorrupt)
-	require.Equal(t, []string{"abc"}, former.keptNotes())
+		held := s.acquire(acme)
+		release()
+		require.NoError(t, <-closed)
+		_, err := s.replica().Open(t.Context(), held)
+		require.ErrorIs(t, err, ErrCorrupt)
+		require.Equal(t, []string{"abc"}, former.keptNotes())
+	})
 }
 
 // silentCluster lets each Get time out while silent is set.
@@ -234,26 +250,30 @@ func (c *silentCluster) Get(ctx context.Context, req lease.GetRequest) (lease.Re
 }
 
 func TestRepairGivesUpOnASilentCluster(t *testing.T) {
-	cluster := &silentCluster{t: t}
-	r := newService(t).replica(func(c *Config) {
-		cluster.Cluster = c.Store.bound.cluster
-		c.Store.bound.cluster = cluster
+	onFakeClock(t, func(t *testing.T) {
+		cluster := &silentCluster{t: t}
+		r := newSerialService(t).replica(func(c *Config) {
+			cluster.Cluster = c.Store.bound.cluster
+			c.Store.bound.cluster = cluster
+		})
+		o := r.start(acme).write("a", "b")
+		require.NoError(t, os.Remove(r.dir+"/"+o.tenant.fileName(o.chainFiles()[0])))
+		cluster.silent.Store(true)
+		r.expectsLoss = true
+		require.ErrorContains(t, r.Close(), "is kept in")
+		require.Equal(t, []string{"ab"}, r.keptNotes())
 	})
-	o := r.start(acme).write("a", "b")
-	require.NoError(t, os.Remove(r.dir+"/"+o.tenant.fileName(o.chainFiles()[0])))
-	cluster.silent.Store(true)
-	r.expectsLoss = true
-	require.ErrorContains(t, r.Close(), "is kept in")
-	require.Equal(t, []string{"ab"}, r.keptNotes())
 }
 
 func TestCloseRetriesItsListing(t *testing.T) {
-	r, store := newService(t).withImpairedStore()
-	o := r.start(acme).write("a", "b")
-	require.NoError(t, os.Remove(r.dir+"/"+o.tenant.fileName(o.chainFiles()[0])))
-	store.throttled.Store(true)
-	o.stop()
-	require.Equal(t, "ab", r.service.replica().start(acme).notes())
+	onFakeClock(t, func(t *testing.T) {
+		r, store := newSerialService(t).withImpairedStore()
+		o := r.start(acme).write("a", "b")
+		require.NoError(t, os.Remove(r.dir+"/"+o.tenant.fileName(o.chainFiles()[0])))
+		store.throttled.Store(true)
+		o.stop()
+		require.Equal(t, "ab", r.service.replica().start(acme).notes())
+	})
 }
 
 // impairedStore lists nothing while silent is set, and stores nothing while readOnly is.
@@ -297,14 +317,16 @@ func (s *impairedStore) Put(ctx context.Context, name string, content *io.Sectio
 
 // If they waited in groups, a drain of thousands would take minutes, and this test would hang.
 func TestClosingTenantsGiveUpOnASilentStoreTogether(t *testing.T) {
-	r, store := newService(t).withImpairedStore()
-	for i := range maxTransitions + 1 {
-		r.start(fmt.Sprint("notes/", i)).write("a")
-		store.listings.Add(1)
-	}
-	store.silent.Store(true)
-	require.NoError(t, r.Close())
-	require.Empty(t, r.keptNotes())
+	onFakeClock(t, func(t *testing.T) {
+		r, store := newSerialService(t).withImpairedStore()
+		for i := range maxTransitions + 1 {
+			r.start(fmt.Sprint("notes/", i)).write("a")
+			store.listings.Add(1)
+		}
+		store.silent.Store(true)
+		require.NoError(t, r.Close())
+		require.Empty(t, r.keptNotes())
+	})
 }
 
 // A call to a file system cannot be canceled. If the stop waited for it, this test would hang.
@@ -366,21 +388,25 @@ func TestClosingTenantsTakeTurnsOnTheLocalDisk(t *testing.T) {
 }
 
 func TestCloseAuditsWithoutRoomForADirectory(t *testing.T) {
-	r := newService(t).replica()
-	o := r.start(acme).write("a", "b")
-	paths, _ := r.files(pages)
-	require.NoError(t, os.Remove(paths[0]))
-	require.NoError(t, os.WriteFile(filepath.Join(string(o.copy.Dir), "../..", cacheGroup), nil, 0o600))
-	o.stop()
-	require.Equal(t, "ab", r.service.replica().start(acme).notes())
+	onFakeClock(t, func(t *testing.T) {
+		r := newSerialService(t).replica()
+		o := r.start(acme).write("a", "b")
+		paths, _ := r.files(pages)
+		require.NoError(t, os.Remove(paths[0]))
+		require.NoError(t, os.WriteFile(filepath.Join(string(o.copy.Dir), "../..", cacheGroup), nil, 0o600))
+		o.stop()
+		require.Equal(t, "ab", r.service.replica().start(acme).notes())
+	})
 }
 
 func TestCloseFailsIfItCanNeitherRepairNorKeepADatabase(t *testing.T) {
-	r, store := newService(t).withImpairedStore()
-	r.expectsLoss = true
-	o := r.start(acme).write("a", "b")
-	require.NoError(t, os.Remove(r.dir+"/"+o.tenant.fileName(o.chainFiles()[0])))
-	require.NoError(t, os.WriteFile(filepath.Join(string(o.copy.Dir), "../..", cacheGroup), nil, 0o600))
-	store.readOnly.Store(true)
-	require.ErrorContains(t, r.Close(), acme+" could not be kept")
+	onFakeClock(t, func(t *testing.T) {
+		r, store := newSerialService(t).withImpairedStore()
+		r.expectsLoss = true
+		o := r.start(acme).write("a", "b")
+		require.NoError(t, os.Remove(r.dir+"/"+o.tenant.fileName(o.chainFiles()[0])))
+		require.NoError(t, os.WriteFile(filepath.Join(string(o.copy.Dir), "../..", cacheGroup), nil, 0o600))
+		store.readOnly.Store(true)
+		require.ErrorContains(t, r.Close(), acme+" could not be kept")
+	})
 }

@@ -36,7 +36,7 @@ func TestCheckpointDoesNotOutdateATransaction(t *testing.T) {
 // The application commits without a pause. It needs a busy timeout, as it does beside any concurrent reader.
 func TestCheckpointLosesNoConcurrentCommit(t *testing.T) {
 	r := newRecording(t)
-	r.exec("PRAGMA wal_autocheckpoint = 10; PRAGMA busy_timeout = 30000")
+	r.exec(bePatient() + "PRAGMA wal_autocheckpoint = 10")
 	var application errgroup.Group
 	var finished atomic.Bool
 	application.Go(func() (err error) {

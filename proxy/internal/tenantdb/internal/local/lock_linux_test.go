@@ -38,7 +38,7 @@ func TestAssistCheckpointDoesNotStarveIt(t *testing.T) {
 	defer other.Close()
 	_, err := other.Exec(beginRead)
 	require.NoError(t, err)
-	r.exec("INSERT INTO t VALUES ('a'); PRAGMA busy_timeout = 10000")
+	r.exec(bePatient() + "INSERT INTO t VALUES ('a')")
 
 	busy := make(chan int, 1)
 	done := make(chan struct{})
@@ -48,7 +48,7 @@ func TestAssistCheckpointDoesNotStarveIt(t *testing.T) {
 		_ = r.app.QueryRow("PRAGMA wal_checkpoint(TRUNCATE)").Scan(&result, &frames, &frames)
 		busy <- result
 	}()
-	polltest.Eventually(t, time.Minute, "the checkpoint has begun", r.copy.ApplicationCheckpoints)
+	polltest.Eventually(t, polltest.Limit(), "the checkpoint has begun", r.copy.ApplicationCheckpoints)
 	time.Sleep(300 * time.Millisecond) // SQLite's sleeps have then grown to 100 ms, so the copy gets the lock first
 	_, err = other.Exec("ROLLBACK")
 	require.NoError(t, err)

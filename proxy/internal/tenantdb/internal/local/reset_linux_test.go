@@ -4,7 +4,6 @@ import (
 	"os"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
@@ -64,7 +63,7 @@ func TestResetLeavesAnOpenTransactionAlone(t *testing.T) {
 // The write lock would fail these transactions, which read first.
 func TestResetFailsNoTransaction(t *testing.T) {
 	r := newRecording(t)
-	r.exec("PRAGMA busy_timeout = 30000; PRAGMA wal_autocheckpoint = 10")
+	r.exec(bePatient() + "PRAGMA wal_autocheckpoint = 10")
 	var application errgroup.Group
 	var finished atomic.Bool
 	application.Go(func() (err error) {
@@ -74,7 +73,7 @@ func TestResetFailsNoTransaction(t *testing.T) {
 		return err
 	})
 	for range testsize.Pick(100, 10) {
-		polltest.Eventually(t, time.Minute, "a reset follows a commit", func() bool {
+		polltest.Eventually(t, polltest.Limit(), "a reset follows a commit", func() bool {
 			return r.walFrames() > 0 && r.reset(resetLockAttempts)
 		})
 	}

@@ -17,7 +17,7 @@ func TestOverwriteThatKeepsTheTimeIsNoticed(t *testing.T) {
 	before, err := r.copy.database.Stat()
 	require.NoError(t, err)
 	r.overwrite(r.copy.Path(), 5*4096-8, []byte("a change"))
-	polltest.Eventually(t, time.Minute, "the kernel's clock has ticked", func() bool {
+	polltest.Eventually(t, polltest.Limit(), "the kernel's clock has ticked", func() bool {
 		require.NoError(t, os.Chtimes(r.copy.Path(), time.Time{}, before.ModTime()))
 		after, err := r.copy.database.Stat()
 		return err == nil && changeTime(after) != changeTime(before)

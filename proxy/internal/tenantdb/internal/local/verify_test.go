@@ -44,7 +44,7 @@ func (r *recording) checkpointAsApplication(mode string) {
 	done := make(chan struct{})
 	application.Go(func() error {
 		defer close(done)
-		_, err := r.app.Exec("PRAGMA busy_timeout = 3000; PRAGMA wal_checkpoint(" + mode + "); PRAGMA busy_timeout = 0")
+		_, err := r.app.Exec(bePatient() + "PRAGMA wal_checkpoint(" + mode + "); PRAGMA busy_timeout = 0")
 		return err
 	})
 	require.NoError(r.t, r.copy.RunCheckpoints(r.t.Context(), done))
