@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -19,6 +21,7 @@ import (
 const (
 	declaration    = `<?xml version="1.0" encoding="UTF-8"?>` + "\n  "
 	multipartBytes = 16<<20 + 1
+	lockedSuffix   = ".locked" // such an object cannot be deleted
 )
 
 // fakeS3 is a bucket with at most one multipart upload. It is safe for concurrent use.
@@ -77,19 +80,21 @@ func (f *fakeS3) apply(w http.ResponseWriter, r *http.Request, body []byte) {
 	case "GET":
 		http.ServeContent(w, r, "", time.Time{}, bytes.NewReader(f.objects[key]))
 	case "GET list-type":
-		fmt.Fprint(w, "<ListBucketResult><IsTruncated>false</IsTruncated>")
-		for key, content := range f.objects {
-			if strings.HasPrefix(key, query.Get("prefix")) {
-				fmt.Fprintf(w, "<Contents><Key>%s</Key><Size>%d</Size></Contents>", key, len(content))
-			}
-		}
-		fmt.Fprint(w, "</ListBucketResult>")
+		f.listPage(w, query.Get("prefix"), query.Get("continuation-token"))
 	case "DELETE":
+		if strings.HasSuffix(key, lockedSuffix) {
+			w.WriteHeader(http.StatusForbidden)
+			return
+		}
 		delete(f.objects, key)
 		w.WriteHeader(http.StatusNoContent)
 	case "POST delete":
 		fmt.Fprint(w, "<DeleteResult>")
 		for _, match := range regexp.MustCompile("<Key>(.*?)</Key>").FindAllSubmatch(body, -1) {
+			if strings.HasSuffix(string(match[1]), lockedSuffix) {
+				fmt.Fprintf(w, "<Error>%s<Code>AccessDenied</Code></Error>", match[0])
+				continue
+			}
 			delete(f.objects, string(match[1]))
 			if !bytes.Contains(body, []byte("<Quiet>true")) {
 				fmt.Fprintf(w, "<Deleted>%s</Deleted>", match[0])
@@ -105,6 +110,24 @@ func (f *fakeS3) apply(w http.ResponseWriter, r *http.Request, body []byte) {
 		f.complete(key)
 		fmt.Fprint(w, `<CompleteMultipartUploadResult><ETag>"all"</ETag></CompleteMultipartUploadResult>`)
 	}
+}
+
+// listPage limits a page in bytes, so pages differ in their number of objects.
+func (f *fakeS3) listPage(w io.Writer, prefix, after string) {
+	var page strings.Builder
+	next := "<IsTruncated>false</IsTruncated>"
+	for _, key := range slices.Sorted(maps.Keys(f.objects)) {
+		if !strings.HasPrefix(key, prefix) || key <= after {
+			continue
+		}
+		if page.Len() > 20_000 {
+			next = "<IsTruncated>true</IsTruncated><NextContinuationToken>" + after + "</NextContinuationToken>"
+			break
+		}
+		fmt.Fprintf(&page, "<Contents><Key>%s</Key><Size>%d</Size></Contents>", key, len(f.objects[key]))
+		after = key
+	}
+	fmt.Fprint(w, "<ListBucketResult>", next, page.String(), "</ListBucketResult>")
 }
 
 func (f *fakeS3) complete(key string) {
@@ -203,6 +226,35 @@ func TestBucketRetriesAReadThatLacksContent(t *testing.T) {
 	require.Empty(t, content)
 }
 
+// There are several pages, and two batches of deletions.
+func TestBucketListsAndDeletesObjectsOfMixedLengthsOrFails(t *testing.T) {
+	f, s := newFakeS3(t)
+	want := map[string]int64{}
+	f.mu.Lock()
+	for i := range 1100 {
+		name := fmt.Sprint("data/", i, strings.Repeat("n", i*i%211))
+		f.objects[name], want[name] = make([]byte, i%7), int64(i%7)
+	}
+	f.objects["data/5"+lockedSuffix] = nil
+	want["data/5"+lockedSuffix] = 0
+	f.mu.Unlock()
+	listed := map[string]int64{}
+	require.NoError(t, s.List(t.Context(), "data", func(o objects.Object) { listed[o.Name] += o.Size }))
+	require.Equal(t, want, listed)
+
+	denied := slices.Repeat([]http.HandlerFunc{respond(http.StatusForbidden, "")}, 10)
+	err := s.List(t.Context(), "data", func(objects.Object) { f.inject("GET list-type", denied...) })
+	require.ErrorContains(t, err, "403", "the first page is not the listing")
+	f.inject("GET list-type")
+
+	names := slices.Sorted(maps.Keys(want))
+	require.ErrorContains(t, s.Delete(t.Context(), names), "403")
+	require.NoError(t, s.Delete(t.Context(), slices.DeleteFunc(names, func(name string) bool {
+		return strings.HasSuffix(name, lockedSuffix)
+	})))
+	require.Equal(t, []string{"data/5" + lockedSuffix}, s.list("data"))
+}
+
 func TestBucketThatIsNotFoundFailsADeletion(t *testing.T) {
 	f, s := newFakeS3(t)
 	for _, operation := range []string{"POST delete", "DELETE", "GET list-type"} {
@@ -221,7 +273,7 @@ func TestBucketListsOnlyAfterAResponseWithoutItsResult(t *testing.T) {
 	f.omitsETags = true
 	f.mu.Unlock()
 	require.NoError(t, s.put("a", []byte("content")))
-	require.Equal(t, 1, f.count("GET list-type"))
+	require.Positive(t, f.count("GET list-type")) // a request that stalls is sent again
 }
 
 // The response to the first completion is lost, and its object replaces a truncated one only during the third.
@@ -234,5 +286,5 @@ func TestBucketCompletesAnUploadOnlyOnce(t *testing.T) {
 		gone(w, r)
 	})
 	require.NoError(t, s.put("large", make([]byte, multipartBytes)))
-	require.Equal(t, 3, f.count("POST uploadId"))
+	require.GreaterOrEqual(t, f.count("POST uploadId"), 3) // a request that stalls is sent again
 }

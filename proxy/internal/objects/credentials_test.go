@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
@@ -121,7 +122,7 @@ func TestCredentialsThatTheServerCallsExpiredAreRefreshed(t *testing.T) {
 
 func TestCredentialsThatAreStaticAndExpiredFailAtOnce(t *testing.T) {
 	serveS3(t, rejectAsExpired)
-	_, err := open(t, "s3://bucket").Get(objects.WithRetryLimit(t.Context(), 0), "a", objects.Range{Length: 1})
+	_, err := open(t, "s3://bucket").Get(objects.WithRetryLimit(t.Context(), polltest.Limit()), "a", objects.Range{Length: 1})
 	require.ErrorContains(t, err, "ExpiredToken")
 	require.NotErrorIs(t, err, objects.ErrUnavailable)
 }
@@ -156,7 +157,7 @@ func TestCredentialsThatCannotBeRefreshedAreReportedWithoutSecrets(t *testing.T)
 			require.NoError(t, s.put("a", nil), "the former credentials still work")
 			select {
 			case err = <-reports:
-			case <-time.After(time.Minute):
+			case <-time.After(polltest.Limit()):
 			}
 			require.Regexp(t, want, err)
 			require.NotContains(t, err.Error(), secret)

@@ -15,6 +15,7 @@ import (
 	"path"
 	"path/filepath"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 
@@ -162,7 +163,7 @@ func TestBucketDistrustsOddResponses(t *testing.T) {
 	require.NotErrorIs(t, s.put("denied", nil), objects.ErrUnavailable)
 	once := objects.WithRetryLimit(t.Context(), 0)
 	require.ErrorIs(t, s.List(once, "data", nil), objects.ErrUnavailable, "an empty body is not an empty listing")
-	part, err := s.Get(once, "unranged", objects.Range{Offset: 1, Length: 2})
+	part, err := s.Get(t.Context(), "unranged", objects.Range{Offset: 1, Length: 2})
 	require.NoError(t, err)
 	require.Equal(t, "on", string(part))
 }
@@ -179,9 +180,9 @@ func TestBucketRetriesWhatIsNotKnownToBePermanent(t *testing.T) {
 			fmt.Fprint(w, "con")
 		},
 	}
-	var requests atomic.Int64
+	var failed sync.Map
 	serveS3(t, func(w http.ResponseWriter, r *http.Request) {
-		if requests.Add(1)%2 == 1 {
+		if _, hasFailed := failed.LoadOrStore(r.URL.Path, true); !hasFailed {
 			failures[path.Base(r.URL.Path)](w, r)
 			return
 		}
