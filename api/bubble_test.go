@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"net"
-	"strconv"
 	"testing"
 
 	"github.com/hashicorp/go-hclog"
@@ -22,8 +21,8 @@ import (
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 )
 
-// This file starts nodes for tests that run in a bubble of testing/synctest. Time is virtual there, and
-// advances only when all goroutines are blocked, so the connections must be in memory.
+// This file starts a leader for tests that need several clients. Unlike on the nodes of fake_test.go, each connection
+// comes from another address.
 
 // startInBubble runs a leader with in-memory connections: a real gRPC server on a fakeNode, which stands in for Raft
 // and the state. limits and options configure its event log and its watches, and change can adjust the fakeNode before
@@ -72,48 +71,6 @@ func startInBubble(t *testing.T, limits eventlog.Limits, options watch.Options, 
 		f.eventLog.Close()
 	})
 	return n
-}
-
-// startPairInBubble runs a leader, n1, and a follower, n2, with in-memory connections. Call it in a bubble.
-func startPairInBubble(t *testing.T) (leader, follower *testNode) {
-	t.Helper()
-	hint := api.Leader{ID: "n1", APIAddr: "n1:7201"}
-	leader = startWith(t, "n1", func(f *fakeNode, _ *api.Config) {
-		f.network = memoryNetwork{}
-		f.leader = hint
-		f.leads = true
-	})
-	follower = startWith(t, "n2", func(f *fakeNode, _ *api.Config) {
-		f.network = leader.network
-		f.leader = hint
-		f.peers["n1"] = leader.streamed(t, leader.peer) // for forwarding calls to the leader
-	})
-	awaitReady(t, follower)
-	return leader, follower
-}
-
-// memoryNetwork has in-memory listeners by address. A nil network uses loopback TCP instead.
-type memoryNetwork map[string]*bufconn.Listener
-
-func (m memoryNetwork) listen(t *testing.T) (l net.Listener, addr string) {
-	t.Helper()
-	if m != nil {
-		addr = strconv.Itoa(len(m))
-		m[addr] = bufconn.Listen(256 << 10)
-		return m[addr], addr
-	}
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	return l, l.Addr().String()
-}
-
-func (m memoryNetwork) connect(t *testing.T, addr string) *grpc.ClientConn {
-	t.Helper()
-	if m == nil {
-		return connect(t, addr)
-	}
-	l := m[addr]
-	return connect(t, addr, grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return l.DialContext(ctx) }))
 }
 
 // addressedListener gives each connection a distinct source address. A node without an access policy tells clients

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/protobuf/proto"
@@ -34,18 +35,20 @@ func FuzzCallBatch(f *testing.F) {
 		if proto.Unmarshal(data, &message) != nil {
 			t.Skip()
 		}
-		n := startLeader(t)
-		n.locked(func() {
-			n.wait = func(context.Context, protocol.Poll) (lease.Result, error) {
-				return lease.Result{}, lease.ErrUnavailable
-			}
-			n.releaseTo = func(context.Context, protocol.Mutation, string) (lease.Result, error) {
-				return lease.Result{}, lease.ErrUnavailable
+		synctest.Test(t, func(t *testing.T) {
+			n := startLeader(t)
+			n.locked(func() {
+				n.wait = func(context.Context, protocol.Poll) (lease.Result, error) {
+					return lease.Result{}, lease.ErrUnavailable
+				}
+				n.releaseTo = func(context.Context, protocol.Mutation, string) (lease.Result, error) {
+					return lease.Result{}, lease.ErrUnavailable
+				}
+			})
+			if err := repliesToEach(openCallStream(t, n), &message); err != nil {
+				t.Error(err)
 			}
 		})
-		if err := repliesToEach(openCallStream(t, n), &message); err != nil {
-			t.Error(err)
-		}
 	})
 }
 

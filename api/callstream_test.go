@@ -29,38 +29,40 @@ import (
 // A call stream carries many calls on one gRPC stream. n.leases uses one, while a client of n.public makes unary calls.
 // Both must get the same response for each method and outcome, on the leader and through a follower.
 func TestStreamCallMatchesUnaryCall(t *testing.T) {
-	leader, follower := startPair(t)
-	record := lease.Record{Key: "k", Owner: "o", Epoch: 3, LeaseUntil: protocol.InstantFromMillis(2_000_000), Attributes: map[string]string{"a": "b"}}
-	leader.locked(func() { leader.records = []lease.Record{record} })
-	for name, failure := range map[string]error{
-		"done":      nil,
-		"held":      &lease.HeldError{Record: record, Remaining: time.Second},
-		"lost":      &lease.LostError{Record: record},
-		"exhausted": &lease.ExhaustedError{Resource: "keys", Limit: 7, Key: "k"},
-		"not done":  fmt.Errorf("later: %w", lease.ErrUnavailable),
-		"unknown":   fmt.Errorf("lost: %w", lease.ErrOutcomeUnknown),
-		"a bug":     errors.New("no code"),
-	} {
-		leader.locked(func() { leader.propose = nil })
-		if failure != nil {
-			leader.locked(func() {
-				leader.propose = func(context.Context, []protocol.Mutation) ([]protocol.Outcome, error) {
-					return []protocol.Outcome{{Err: failure}}, nil
-				}
-			})
-		}
-		for _, n := range []*testNode{leader, follower} {
-			plain := leasepb.NewLeaseServiceClient(n.public)
-			for method, call := range eachMethod() {
-				got, gotErr := call(testContext(t), n.leases)
-				want, wantErr := call(testContext(t), plain)
-				if !proto.Equal(got, want) || !sameFailure(gotErr, wantErr) {
-					t.Errorf("%s, %s at %s: stream returned\n%v %v\nunary returned\n%v %v",
-						name, method, n.id, got, gotErr, want, wantErr)
+	synctest.Test(t, func(t *testing.T) {
+		leader, follower := startPair(t)
+		record := lease.Record{Key: "k", Owner: "o", Epoch: 3, LeaseUntil: protocol.InstantFromMillis(2_000_000), Attributes: map[string]string{"a": "b"}}
+		leader.locked(func() { leader.records = []lease.Record{record} })
+		for name, failure := range map[string]error{
+			"done":      nil,
+			"held":      &lease.HeldError{Record: record, Remaining: time.Second},
+			"lost":      &lease.LostError{Record: record},
+			"exhausted": &lease.ExhaustedError{Resource: "keys", Limit: 7, Key: "k"},
+			"not done":  fmt.Errorf("later: %w", lease.ErrUnavailable),
+			"unknown":   fmt.Errorf("lost: %w", lease.ErrOutcomeUnknown),
+			"a bug":     errors.New("no code"),
+		} {
+			leader.locked(func() { leader.propose = nil })
+			if failure != nil {
+				leader.locked(func() {
+					leader.propose = func(context.Context, []protocol.Mutation) ([]protocol.Outcome, error) {
+						return []protocol.Outcome{{Err: failure}}, nil
+					}
+				})
+			}
+			for _, n := range []*testNode{leader, follower} {
+				plain := leasepb.NewLeaseServiceClient(n.public)
+				for method, call := range eachMethod() {
+					got, gotErr := call(testContext(t), n.leases)
+					want, wantErr := call(testContext(t), plain)
+					if !proto.Equal(got, want) || !sameFailure(gotErr, wantErr) {
+						t.Errorf("%s, %s at %s: stream returned\n%v %v\nunary returned\n%v %v",
+							name, method, n.id, got, gotErr, want, wantErr)
+					}
 				}
 			}
 		}
-	}
+	})
 }
 
 // sameFailure compares statuses by their decoded details, because map encoding is not deterministic.
@@ -147,28 +149,30 @@ func encodedRenewal(t *testing.T) []byte {
 // request, and a waiting acquire. The same stream then serves calls with extreme timeouts, and ignores the
 // cancellation of an unknown ID.
 func TestCallStreamSurvivesInvalidCall(t *testing.T) {
-	n := startLeader(t)
-	stream := openCallStream(t, n)
-	wantRejected := func(field string, call *streampb.Call) {
-		t.Helper()
-		wantReplyInvalid(t, exchange(t, stream, call), field)
-	}
-	oversized := encoded(t, &leasepb.RenewRequest{Owner: strings.Repeat("k", 16<<10)})
-	wantRejected("request", &streampb.Call{Id: 1, Method: streampb.Method_METHOD_RENEW, Request: []byte{0xff}})
-	wantRejected("method", &streampb.Call{Id: 2, Method: 99})
-	wantRejected("method", &streampb.Call{Id: 3})
-	wantRejected("request", &streampb.Call{Id: 5, Method: streampb.Method_METHOD_RENEW, Request: oversized})
-	wait := encoded(t, &leasepb.AcquireRequest{Key: "k", Owner: "o", TtlMs: 1000, RequestId: "r", WaitMs: 100})
-	wantRejected("wait", &streampb.Call{Id: 6, Method: streampb.Method_METHOD_ACQUIRE, Request: wait})
-	if n := requestCount(t, n, "LeaseService/Acquire", "INVALID"); n != 1 {
-		t.Errorf("rejections were counted %v times, want 1", n)
-	}
-	for _, ms := range []int64{0, -1, 1 << 62} {
-		reply := exchange(t, stream, &streampb.Call{Id: 4, Method: streampb.Method_METHOD_RENEW, TimeoutMs: ms, Request: encodedRenewal(t)}, &streampb.Call{Id: 77, Cancel: true})
-		if len(reply.GetStatus()) > 0 || len(reply.GetResponse()) == 0 {
-			t.Errorf("Renew with a timeout of %d ms = %v, want success", ms, reply)
+	synctest.Test(t, func(t *testing.T) {
+		n := startLeader(t)
+		stream := openCallStream(t, n)
+		wantRejected := func(field string, call *streampb.Call) {
+			t.Helper()
+			wantReplyInvalid(t, exchange(t, stream, call), field)
 		}
-	}
+		oversized := encoded(t, &leasepb.RenewRequest{Owner: strings.Repeat("k", 16<<10)})
+		wantRejected("request", &streampb.Call{Id: 1, Method: streampb.Method_METHOD_RENEW, Request: []byte{0xff}})
+		wantRejected("method", &streampb.Call{Id: 2, Method: 99})
+		wantRejected("method", &streampb.Call{Id: 3})
+		wantRejected("request", &streampb.Call{Id: 5, Method: streampb.Method_METHOD_RENEW, Request: oversized})
+		wait := encoded(t, &leasepb.AcquireRequest{Key: "k", Owner: "o", TtlMs: 1000, RequestId: "r", WaitMs: 100})
+		wantRejected("wait", &streampb.Call{Id: 6, Method: streampb.Method_METHOD_ACQUIRE, Request: wait})
+		if n := requestCount(t, n, "LeaseService/Acquire", "INVALID"); n != 1 {
+			t.Errorf("rejections were counted %v times, want 1", n)
+		}
+		for _, ms := range []int64{0, -1, 1 << 62} {
+			reply := exchange(t, stream, &streampb.Call{Id: 4, Method: streampb.Method_METHOD_RENEW, TimeoutMs: ms, Request: encodedRenewal(t)}, &streampb.Call{Id: 77, Cancel: true})
+			if len(reply.GetStatus()) > 0 || len(reply.GetResponse()) == 0 {
+				t.Errorf("Renew with a timeout of %d ms = %v, want success", ms, reply)
+			}
+		}
+	})
 }
 
 // proposalGate blocks proposals until their contexts are done or the test releases them.
@@ -313,34 +317,38 @@ func TestCallStreamCountsUnreadReplies(t *testing.T) {
 }
 
 func TestCallStreamDisconnectCancelsCalls(t *testing.T) {
-	n := startLeader(t)
-	gate := blockProposals(n)
-	ctx, cancel := context.WithCancel(t.Context())
-	stream, err := streampb.NewCallStreamServiceClient(n.public).Stream(ctx)
-	require.NoError(t, err)
-	sendCalls(t, stream, &streampb.Call{Id: 1, Method: streampb.Method_METHOD_RENEW, Request: encodedRenewal(t)})
-	await(t, "begun", gate.begun, 1)
-	cancel()
-	await(t, "ended", gate.ended, 1)
+	synctest.Test(t, func(t *testing.T) {
+		n := startLeader(t)
+		gate := blockProposals(n)
+		ctx, cancel := context.WithCancel(t.Context())
+		stream, err := streampb.NewCallStreamServiceClient(n.public).Stream(ctx)
+		require.NoError(t, err)
+		sendCalls(t, stream, &streampb.Call{Id: 1, Method: streampb.Method_METHOD_RENEW, Request: encodedRenewal(t)})
+		await(t, "begun", gate.begun, 1)
+		cancel()
+		await(t, "ended", gate.ended, 1)
+	})
 }
 
 // A connection may have eight call streams. The ninth is rejected, and closing one makes room for another.
 func TestCallStreamsPerConnectionAreLimited(t *testing.T) {
-	n := startLeader(t)
-	call := &streampb.Call{Id: 1, Method: streampb.Method_METHOD_RENEW, Request: encodedRenewal(t)}
-	var open []streampb.CallStreamService_StreamClient
-	const maxStreams = 8
-	for range maxStreams {
-		open = append(open, openCallStream(t, n))
-		exchange(t, open[len(open)-1], call)
-	}
-	_, err := openCallStream(t, n).Recv()
-	if _, ok := errors.AsType[*lease.ExhaustedError](wire.FromCall(err, wire.Reads)); !ok {
-		t.Errorf("ninth stream: got %v, want a rejection", err)
-	}
-	require.NoError(t, open[0].CloseSend())
-	if _, err := open[0].Recv(); !errors.Is(err, io.EOF) {
-		t.Errorf("Recv after CloseSend = %v, want EOF", err)
-	}
-	exchange(t, openCallStream(t, n), call)
+	synctest.Test(t, func(t *testing.T) {
+		n := startLeader(t)
+		call := &streampb.Call{Id: 1, Method: streampb.Method_METHOD_RENEW, Request: encodedRenewal(t)}
+		var open []streampb.CallStreamService_StreamClient
+		const maxStreams = 8
+		for range maxStreams {
+			open = append(open, openCallStream(t, n))
+			exchange(t, open[len(open)-1], call)
+		}
+		_, err := openCallStream(t, n).Recv()
+		if _, ok := errors.AsType[*lease.ExhaustedError](wire.FromCall(err, wire.Reads)); !ok {
+			t.Errorf("ninth stream: got %v, want a rejection", err)
+		}
+		require.NoError(t, open[0].CloseSend())
+		if _, err := open[0].Recv(); !errors.Is(err, io.EOF) {
+			t.Errorf("Recv after CloseSend = %v, want EOF", err)
+		}
+		exchange(t, openCallStream(t, n), call)
+	})
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
@@ -32,28 +33,30 @@ func (c distantConn) Invoke(ctx context.Context, method string, req, resp any, o
 //	a TTL whose deadline is then   16 s is 4/5 of it                          20 s
 //	the safe TTL                   the next multiple of 100 ms                20.1 s
 func TestSlowClusterIsReadyAndReportsCause(t *testing.T) {
-	const roundTrip = 1500 * time.Millisecond
-	leader := startLeader(t)
-	follower := startWith(t, "n2", func(f *fakeNode, n *api.Config) {
-		f.leader = api.Leader{ID: "n1"}
-		f.peers["n1"] = distantConn{leader.peer, roundTrip}
-		n.Condition = func() api.Condition {
-			return api.Condition{
-				WriteLatency:  time.Second,
-				CommitLatency: 3 * time.Second,
-				Failover:      2 * time.Second,
-				RoundTrips:    map[string]time.Duration{"n1": roundTrip},
+	synctest.Test(t, func(t *testing.T) {
+		const roundTrip = 1500 * time.Millisecond
+		leader := startLeader(t)
+		follower := startWith(t, "n2", func(f *fakeNode, n *api.Config) {
+			f.leader = api.Leader{ID: "n1"}
+			f.peers["n1"] = distantConn{leader.peer, roundTrip}
+			n.Condition = func() api.Condition {
+				return api.Condition{
+					WriteLatency:  time.Second,
+					CommitLatency: 3 * time.Second,
+					Failover:      2 * time.Second,
+					RoundTrips:    map[string]time.Duration{"n1": roundTrip},
+				}
 			}
+		})
+		awaitReady(t, follower)
+		s := clusterStatus(t, follower)
+		bothHealthy := s.GetMembers()[0].GetHealthy() && s.GetMembers()[1].GetHealthy()
+		if !bothHealthy || s.GetCommitLatencyMs() != 3000 || s.GetSafeTtlMs() != 20_100 {
+			t.Errorf("Status = %v, want n1 and n2 healthy, commit latency 3000 ms and safe TTL 20100 ms", s)
+		}
+		want := []string{"link between n1 and n2: a round trip takes 1500 ms", "disk of n2: a log write takes 1000 ms"}
+		if !slices.Equal(s.GetSlow(), want) {
+			t.Errorf("got %q, want %q", s.GetSlow(), want)
 		}
 	})
-	awaitReady(t, follower)
-	s := clusterStatus(t, follower)
-	bothHealthy := s.GetMembers()[0].GetHealthy() && s.GetMembers()[1].GetHealthy()
-	if !bothHealthy || s.GetCommitLatencyMs() != 3000 || s.GetSafeTtlMs() != 20_100 {
-		t.Errorf("Status = %v, want n1 and n2 healthy, commit latency 3000 ms and safe TTL 20100 ms", s)
-	}
-	want := []string{"link between n1 and n2: a round trip takes 1500 ms", "disk of n2: a log write takes 1000 ms"}
-	if !slices.Equal(s.GetSlow(), want) {
-		t.Errorf("got %q, want %q", s.GetSlow(), want)
-	}
 }

@@ -6,7 +6,6 @@ import (
 	"io"
 	"net"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -27,7 +26,7 @@ func TestHandshakeIsSkippedIfTheClientHasHungUp(t *testing.T) {
 
 	require.False(t, connlimit.HungUp(accepted))
 	require.NoError(t, client.Close())
-	polltest.Eventually(t, 10*time.Second, "the close arrives", func() bool { return connlimit.HungUp(accepted) })
+	polltest.Eventually(t, polltest.Limit(), "the close arrives", func() bool { return connlimit.HungUp(accepted) })
 
 	// A handshake would panic, because there are no transport credentials.
 	creds := connCredentials{limiters: admission.NewFlowLimiters(admission.NewThrottledCalls())}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"net/http"
 	"slices"
 	"strings"
 	"sync"
@@ -27,6 +28,7 @@ import (
 	"github.com/leasenode/leasenode/internal/server/access"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/internal/state/query"
+	"github.com/leasenode/leasenode/internal/test/pipenet"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -67,7 +69,7 @@ type fakeNode struct {
 	peers  map[string]grpc.ClientConnInterface
 	dialed []string // the arguments of Conn
 
-	network memoryNetwork // nil for loopback TCP
+	network *pipenet.Loopback // the node's own; nil for TCP
 
 	// Only startInBubble uses these. The budgets are in bytes, and 0 selects a default.
 	responseBudget int
@@ -355,7 +357,8 @@ type testNode struct {
 }
 
 // start runs a node without a leader or peers. Its clock is at 1,000,000 ms, and it has applied 42 entries. Its
-// cluster, "c-1", is in term 7, and has the voters n1 and n2 and the learner n3.
+// cluster, "c-1", is in term 7, and has the voters n1 and n2 and the learner n3. Its connections are in memory, so
+// that the test can run on the fake clock.
 func start(t *testing.T, id string) *testNode {
 	t.Helper()
 	return startWith(t, id, func(*fakeNode, *api.Config) {})
@@ -366,6 +369,7 @@ func startWith(t *testing.T, id string, change func(*fakeNode, *api.Config)) *te
 	t.Helper()
 	f := &fakeNode{
 		id:      id,
+		network: new(pipenet.Loopback),
 		applied: 42,
 		now:     protocol.InstantFromMillis(1_000_000),
 		reading: protocol.InstantFromMillis(1_000_000),
@@ -418,11 +422,56 @@ type grpcServer interface {
 // serve runs server on the node's network until the test ends, and connects to it.
 func (f *fakeNode) serve(t *testing.T, server grpcServer) *grpc.ClientConn {
 	t.Helper()
-	l, addr := f.network.listen(t)
+	l := f.listen(t)
 	served := make(chan struct{})
 	go func() { defer close(served); _ = server.Serve(l) }()
 	t.Cleanup(func() { server.Stop(); <-served })
-	return f.network.connect(t, addr)
+	return f.connect(t, l.Addr().String())
+}
+
+// listen opens a port on the node's network.
+func (f *fakeNode) listen(t *testing.T) net.Listener {
+	t.Helper()
+	listen := f.network.Listen
+	if f.network == nil {
+		listen = func(addr string) (net.Listener, error) { return net.Listen("tcp", addr) }
+	}
+	l, err := listen("127.0.0.1:0")
+	require.NoError(t, err)
+	return l
+}
+
+func (f *fakeNode) dialContext(ctx context.Context, addr string) (net.Conn, error) {
+	if f.network == nil {
+		return new(net.Dialer).DialContext(ctx, "tcp", addr)
+	}
+	return f.network.Dial(ctx, addr)
+}
+
+// dial returns a plain connection to addr on the node's network. It closes when the test ends.
+func (f *fakeNode) dial(t *testing.T, addr string) net.Conn {
+	t.Helper()
+	conn, err := f.dialContext(t.Context(), addr)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = conn.Close() })
+	return conn
+}
+
+// httpClient returns a client on the node's network.
+func (f *fakeNode) httpClient() *http.Client {
+	dial := func(ctx context.Context, _, addr string) (net.Conn, error) { return f.dialContext(ctx, addr) }
+	return &http.Client{Transport: &http.Transport{DialContext: dial}}
+}
+
+// connect is the function connect on the node's network.
+func (f *fakeNode) connect(t *testing.T, addr string, options ...grpc.DialOption) *grpc.ClientConn {
+	t.Helper()
+	return connect(t, addr, append(options, grpc.WithContextDialer(f.dialContext))...)
+}
+
+// addrOf returns the address that conn dials.
+func addrOf(conn *grpc.ClientConn) string {
+	return strings.TrimPrefix(conn.Target(), "passthrough:///")
 }
 
 // connect dials addr with the options of a peer connection.
@@ -438,7 +487,7 @@ func connect(t *testing.T, addr string, options ...grpc.DialOption) *grpc.Client
 // streamed returns a connection to the target of conn that uses a call stream.
 func (f *fakeNode) streamed(t *testing.T, conn *grpc.ClientConn) *callstream.Conn {
 	t.Helper()
-	b := callstream.Over(f.network.connect(t, strings.TrimPrefix(conn.Target(), "passthrough:///")))
+	b := callstream.Over(f.connect(t, addrOf(conn)))
 	t.Cleanup(func() { _ = b.Close() })
 	return b
 }

@@ -165,7 +165,7 @@ func TestPollHoldsSlotUntilParked(t *testing.T) {
 // Excess polls must wait on the follower, because the leader cannot pace what it reads from there.
 func TestForwardedPollHoldsFollowersSlotUntilParked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		leader, follower := startPairInBubble(t)
+		leader, follower := startPair(t)
 		park := make(chan struct{})
 		leader.locked(func() {
 			leader.wait = func(ctx context.Context, _ protocol.Poll) (lease.Result, error) {
@@ -207,22 +207,24 @@ func TestBatchesDoNotQueueBehindOtherFlows(t *testing.T) {
 // The client claims to be the flow "forged". The leader must see the client's real flow, which is "@" followed by its
 // address, even if a follower has forwarded the call.
 func TestFlowIsForwardedAndCannotBeForged(t *testing.T) {
-	leader, follower := startPair(t)
-	flows := make(chan string, 1)
-	leader.locked(func() {
-		leader.propose = func(ctx context.Context, ms []protocol.Mutation) ([]protocol.Outcome, error) {
-			flows <- flow.Of(ctx)
-			return make([]protocol.Outcome, len(ms)), nil
-		}
-	})
-	for _, n := range []*testNode{leader, follower} {
-		for _, method := range []string{"Renew", "BatchRenew"} { // on a call stream, and unary
-			require.NoError(t, errOf(callsByMethod()[method](flow.With(testContext(t), "forged"), n.leases)))
-			if got := <-flows; got != "@127.0.0.1/32" {
-				t.Errorf("%s at %s has the flow %q, want @127.0.0.1/32", method, n.id, got)
+	synctest.Test(t, func(t *testing.T) {
+		leader, follower := startPair(t)
+		flows := make(chan string, 1)
+		leader.locked(func() {
+			leader.propose = func(ctx context.Context, ms []protocol.Mutation) ([]protocol.Outcome, error) {
+				flows <- flow.Of(ctx)
+				return make([]protocol.Outcome, len(ms)), nil
+			}
+		})
+		for _, n := range []*testNode{leader, follower} {
+			for _, method := range []string{"Renew", "BatchRenew"} { // on a call stream, and unary
+				require.NoError(t, errOf(callsByMethod()[method](flow.With(testContext(t), "forged"), n.leases)))
+				if got := <-flows; got != "@127.0.0.1/32" {
+					t.Errorf("%s at %s has the flow %q, want @127.0.0.1/32", method, n.id, got)
+				}
 			}
 		}
-	}
+	})
 }
 
 // An acquire of 4,000 bytes takes 32 of the 1,000 slots, so 31 fit.

@@ -3,8 +3,6 @@ package api_test
 import (
 	"context"
 	"crypto/tls"
-	"net"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -53,20 +51,21 @@ func TestWatchesAreLimitedPerFlow(t *testing.T) {
 // A hundred connections begin a TLS handshake and never finish it. Another from the same address must succeed
 // before they time out.
 func TestStalledHandshakesDoNotBlockTheirAddress(t *testing.T) {
-	source := nodeCertificate(t)
-	n := startWith(t, "n1", func(_ *fakeNode, n *api.Config) { n.Credentials = credentials.NewTLS(source.Server(nil, "h2")) })
-	addr := strings.TrimPrefix(n.public.Target(), "passthrough:///")
-	config := source.Client()
-	config.NextProtos = []string{"h2"}
-	config.ServerName = "127.0.0.1"
-	for range 100 {
-		conn, err := net.Dial("tcp", addr)
-		require.NoError(t, err)
-		defer conn.Close()
-		_ = conn.SetReadDeadline(time.Now()) // stalls after the ClientHello
-		_ = tls.Client(conn, config).Handshake()
-	}
-	conn, err := tls.DialWithDialer(&net.Dialer{Timeout: 8 * time.Second}, "tcp", addr, config) // the others time out after 10 s
-	require.NoError(t, err)
-	_ = conn.Close()
+	synctest.Test(t, func(t *testing.T) {
+		source := nodeCertificate(t)
+		n := startWith(t, "n1", func(_ *fakeNode, n *api.Config) { n.Credentials = credentials.NewTLS(source.Server(nil, "h2")) })
+		addr := addrOf(n.public)
+		config := source.Client()
+		config.NextProtos = []string{"h2"}
+		config.ServerName = "127.0.0.1"
+		for range 100 {
+			conn := n.dial(t, addr)
+			defer conn.Close()
+			_ = conn.SetReadDeadline(time.Now()) // stalls after the ClientHello
+			_ = tls.Client(conn, config).Handshake()
+		}
+		conn := n.dial(t, addr)
+		require.NoError(t, conn.SetDeadline(time.Now().Add(8*time.Second))) // the others time out after 10 s
+		require.NoError(t, tls.Client(conn, config).Handshake())
+	})
 }

@@ -7,6 +7,7 @@ import (
 	"math"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
@@ -66,109 +67,114 @@ var acquires = map[string]struct {
 }
 
 func TestAcquireLimits(t *testing.T) {
-	leader := startLeader(t)
-	leaderless := start(t, "n9") // validation needs no leader
 	for name, c := range acquires {
 		t.Run(name, func(t *testing.T) {
-			req := &leasepb.AcquireRequest{Key: "k", Owner: "o", TtlMs: 1000}
-			c.edit(req)
-			before := len(leader.proposed)
-			_, err := leader.leases.Acquire(testContext(t), req)
-			if c.field == "" {
-				if err != nil {
-					t.Fatalf("valid request was rejected: %v", err)
+			synctest.Test(t, func(t *testing.T) {
+				leader := startLeader(t)
+				leaderless := start(t, "n9") // validation needs no leader
+				req := &leasepb.AcquireRequest{Key: "k", Owner: "o", TtlMs: 1000}
+				c.edit(req)
+				before := len(leader.proposed)
+				_, err := leader.leases.Acquire(testContext(t), req)
+				if c.field == "" {
+					if err != nil {
+						t.Fatalf("valid request was rejected: %v", err)
+					}
+					return
 				}
-				return
-			}
-			wantInvalid(t, err, c.field)
-			if len(leader.proposed) != before {
-				t.Error("invalid request was proposed")
-			}
-			_, err = leaderless.leases.Acquire(testContext(t), req)
-			wantInvalid(t, err, c.field)
+				wantInvalid(t, err, c.field)
+				if len(leader.proposed) != before {
+					t.Error("invalid request was proposed")
+				}
+				_, err = leaderless.leases.Acquire(testContext(t), req)
+				wantInvalid(t, err, c.field)
+			})
 		})
 	}
 }
 
 func TestRequestLimits(t *testing.T) {
-	n := startLeader(t)
-	ctx := testContext(t)
-	key := "k"
-	for name, c := range map[string]struct {
-		field string
-		call  func() error
-	}{
-		"renew epoch 0": {"epoch", func() error {
-			return errOf(n.leases.Renew(ctx, &leasepb.RenewRequest{Key: key, Owner: key, TtlMs: 1000}))
-		}},
-		"renew epoch 2^63": {"epoch", func() error {
-			return errOf(n.leases.Renew(ctx, &leasepb.RenewRequest{Key: key, Owner: key, Epoch: 1 << 63, TtlMs: 1000}))
-		}},
-		"renew largest epoch": {"", func() error {
-			return errOf(n.leases.Renew(ctx, &leasepb.RenewRequest{Key: key, Owner: key, Epoch: 1<<63 - 1, TtlMs: 1000}))
-		}},
-		"release epoch 0": {"epoch", func() error {
-			return errOf(n.leases.Release(ctx, &leasepb.ReleaseRequest{Key: key, Owner: key}))
-		}},
-		"release to a blank": {"to", func() error {
-			return errOf(n.leases.Release(ctx, &leasepb.ReleaseRequest{Key: key, Owner: key, Epoch: 1, To: " "}))
-		}},
-		"release to 257 bytes": {"to", func() error {
-			return errOf(n.leases.Release(ctx, &leasepb.ReleaseRequest{Key: key, Owner: key, Epoch: 1, To: strings.Repeat("o", 257)}))
-		}},
-		"forget blank owner": {"owner", func() error {
-			return errOf(n.leases.Forget(ctx, &leasepb.ForgetRequest{Key: key, Owner: "\t", Epoch: 1}))
-		}},
-		"1000 renewals": {"", func() error {
-			return errOf(n.leases.BatchRenew(ctx, &leasepb.BatchRenewRequest{Renewals: manyRenewals(1000)}))
-		}},
-		"1001 renewals": {"renewals", func() error {
-			return errOf(n.leases.BatchRenew(ctx, &leasepb.BatchRenewRequest{Renewals: manyRenewals(1001)}))
-		}},
-		"1000 releases": {"", func() error {
-			return errOf(n.leases.BatchRelease(ctx, &leasepb.BatchReleaseRequest{Releases: manyReleases(1000)}))
-		}},
-		"1001 releases": {"releases", func() error {
-			return errOf(n.leases.BatchRelease(ctx, &leasepb.BatchReleaseRequest{Releases: manyReleases(1001)}))
-		}},
-		"get no key": {"key", func() error { return errOf(n.leases.Get(ctx, &leasepb.GetRequest{})) }},
-		"list prefix of 512": {"", func() error {
-			return errOf(n.leases.List(ctx, &leasepb.ListRequest{Prefix: strings.Repeat("k", 512)}))
-		}},
-		"list prefix of 513": {"prefix", func() error {
-			return errOf(n.leases.List(ctx, &leasepb.ListRequest{Prefix: strings.Repeat("k", 513)}))
-		}},
-		"list 1000": {"", func() error {
-			return errOf(n.leases.List(ctx, &leasepb.ListRequest{PageSize: 1000}))
-		}},
-		"list 1001": {"page_size", func() error {
-			return errOf(n.leases.List(ctx, &leasepb.ListRequest{PageSize: 1001}))
-		}},
-		"list -1": {"page_size", func() error {
-			return errOf(n.leases.List(ctx, &leasepb.ListRequest{PageSize: -1}))
-		}},
-		"list token": {"page_token", func() error {
-			return errOf(n.leases.List(ctx, &leasepb.ListRequest{PageToken: "garbage"}))
-		}},
-		"history key": {"key", func() error {
-			return errOf(n.leases.History(ctx, &leasepb.HistoryRequest{Key: "\x00"}))
-		}},
-		"history token": {"page_token", func() error {
-			return errOf(n.leases.History(ctx, &leasepb.HistoryRequest{PageToken: "AQ"}))
-		}},
-		"history oversized token": {"page_token", func() error {
-			return errOf(n.leases.History(ctx, &leasepb.HistoryRequest{PageToken: strings.Repeat("A", 1<<19)}))
-		}},
-	} {
-		err := c.call()
-		if c.field == "" {
-			if err != nil {
-				t.Errorf("%s: valid request was rejected: %v", name, err)
+	synctest.Test(t, func(t *testing.T) {
+		n := startLeader(t)
+		ctx := testContext(t)
+		key := "k"
+		for name, c := range map[string]struct {
+			field string
+			call  func() error
+		}{
+			"renew epoch 0": {"epoch", func() error {
+				return errOf(n.leases.Renew(ctx, &leasepb.RenewRequest{Key: key, Owner: key, TtlMs: 1000}))
+			}},
+			"renew epoch 2^63": {"epoch", func() error {
+				return errOf(n.leases.Renew(ctx, &leasepb.RenewRequest{Key: key, Owner: key, Epoch: 1 << 63, TtlMs: 1000}))
+			}},
+			"renew largest epoch": {"", func() error {
+				return errOf(n.leases.Renew(ctx, &leasepb.RenewRequest{Key: key, Owner: key, Epoch: 1<<63 - 1, TtlMs: 1000}))
+			}},
+			"release epoch 0": {"epoch", func() error {
+				return errOf(n.leases.Release(ctx, &leasepb.ReleaseRequest{Key: key, Owner: key}))
+			}},
+			"release to a blank": {"to", func() error {
+				return errOf(n.leases.Release(ctx, &leasepb.ReleaseRequest{Key: key, Owner: key, Epoch: 1, To: " "}))
+			}},
+			"release to 257 bytes": {"to", func() error {
+				return errOf(n.leases.Release(ctx, &leasepb.ReleaseRequest{Key: key, Owner: key, Epoch: 1, To: strings.Repeat("o", 257)}))
+			}},
+			"forget blank owner": {"owner", func() error {
+				return errOf(n.leases.Forget(ctx, &leasepb.ForgetRequest{Key: key, Owner: "\t", Epoch: 1}))
+			}},
+			"1000 renewals": {"", func() error {
+				return errOf(n.leases.BatchRenew(ctx, &leasepb.BatchRenewRequest{Renewals: manyRenewals(1000)}))
+			}},
+			"1001 renewals": {"renewals", func() error {
+				return errOf(n.leases.BatchRenew(ctx, &leasepb.BatchRenewRequest{Renewals: manyRenewals(1001)}))
+			}},
+			"1000 releases": {"", func() error {
+				return errOf(n.leases.BatchRelease(ctx, &leasepb.BatchReleaseRequest{Releases: manyReleases(1000)}))
+			}},
+			"1001 releases": {"releases", func() error {
+				return errOf(n.leases.BatchRelease(ctx, &leasepb.BatchReleaseRequest{Releases: manyReleases(1001)}))
+			}},
+			"get no key": {"key", func() error { return errOf(n.leases.Get(ctx, &leasepb.GetRequest{})) }},
+			"list prefix of 512": {"", func() error {
+				return errOf(n.leases.List(ctx, &leasepb.ListRequest{Prefix: strings.Repeat("k", 512)}))
+			}},
+			"list prefix of 513": {"prefix", func() error {
+				return errOf(n.leases.List(ctx, &leasepb.ListRequest{Prefix: strings.Repeat("k", 513)}))
+			}},
+			"list 1000": {"", func() error {
+				return errOf(n.leases.List(ctx, &leasepb.ListRequest{PageSize: 1000}))
+			}},
+			"list 1001": {"page_size", func() error {
+				return errOf(n.leases.List(ctx, &leasepb.ListRequest{PageSize: 1001}))
+			}},
+			"list -1": {"page_size", func() error {
+				return errOf(n.leases.List(ctx, &leasepb.ListRequest{PageSize: -1}))
+			}},
+			"list token": {"page_token", func() error {
+				return errOf(n.leases.List(ctx, &leasepb.ListRequest{PageToken: "garbage"}))
+			}},
+			"history key": {"key", func() error {
+				return errOf(n.leases.History(ctx, &leasepb.HistoryRequest{Key: "\x00"}))
+			}},
+			"history token": {"page_token", func() error {
+				return errOf(n.leases.History(ctx, &leasepb.HistoryRequest{PageToken: "AQ"}))
+			}},
+			"history oversized token": {"page_token", func() error {
+				return errOf(n.leases.History(ctx, &leasepb.HistoryRequest{PageToken: strings.Repeat("A", 1<<19)}))
+			}},
+		} {
+			err := c.call()
+			if c.field == "" {
+				if err != nil {
+					t.Errorf("%s: valid request was rejected: %v", name, err)
+				}
+				continue
 			}
-			continue
+			t.Log(name)
+			wantInvalid(t, err, c.field)
 		}
-		t.Run(name, func(t *testing.T) { wantInvalid(t, err, c.field) })
-	}
+	})
 }
 
 func errOf[T any](_ T, err error) error { return err }
@@ -201,21 +207,23 @@ func wantInvalid(t *testing.T, err error, field string) {
 // Encoding adds 4 bytes to the key, so the first request is exactly at the limit. It is decoded, and fails only
 // for its key. The others are too large to be read.
 func TestOversizedRequestIsRejectedWithReason(t *testing.T) {
-	n := startLeader(t)
-	for _, size := range []int{wire.MaxRequestBytes - 4, wire.MaxRequestBytes - 3, 3 * wire.MaxRequestBytes / 2} {
-		raw, err := proto.Marshal(&leasepb.GetRequest{Key: strings.Repeat("k", size)})
-		require.NoError(t, err)
-		var result []byte
-		err = n.public.Invoke(testContext(t), leasepb.LeaseService_Get_FullMethodName, raw, &result, grpc.ForceCodec(rawCodec{}))
-		if len(raw) <= wire.MaxRequestBytes {
-			wantInvalid(t, err, "key")
-			continue
+	synctest.Test(t, func(t *testing.T) {
+		n := startLeader(t)
+		for _, size := range []int{wire.MaxRequestBytes - 4, wire.MaxRequestBytes - 3, 3 * wire.MaxRequestBytes / 2} {
+			raw, err := proto.Marshal(&leasepb.GetRequest{Key: strings.Repeat("k", size)})
+			require.NoError(t, err)
+			var result []byte
+			err = n.public.Invoke(testContext(t), leasepb.LeaseService_Get_FullMethodName, raw, &result, grpc.ForceCodec(rawCodec{}))
+			if len(raw) <= wire.MaxRequestBytes {
+				wantInvalid(t, err, "key")
+				continue
+			}
+			wantCode(t, err, wire.Mutates, lease.CodeExhausted)
+			if status.Code(err) != codes.ResourceExhausted {
+				t.Errorf("Get of %d bytes = %v, want ResourceExhausted", size, err)
+			}
 		}
-		wantCode(t, err, wire.Mutates, lease.CodeExhausted)
-		if status.Code(err) != codes.ResourceExhausted {
-			t.Errorf("Get of %d bytes = %v, want ResourceExhausted", size, err)
-		}
-	}
+	})
 }
 
 // rawCodec sends bytes unmodified.
@@ -228,48 +236,55 @@ func (rawCodec) Name() string                  { return "proto" }
 var _ encoding.Codec = rawCodec{}
 
 func TestMalformedRequestIsInvalid(t *testing.T) {
-	n := startLeader(t)
-	for name, raw := range map[string][]byte{
-		"truncated field": {0x0a, 0x7f},
-		"noise":           []byte("\xff\xff\xff\xff"),
-	} {
-		var result []byte
-		err := n.public.Invoke(testContext(t), leasepb.LeaseService_List_FullMethodName, raw, &result, grpc.ForceCodec(rawCodec{}))
-		t.Run(name, func(t *testing.T) { wantInvalid(t, err, "request") })
-	}
-	if got := requestCount(t, n, "LeaseService/List", "INVALID"); got != 2 {
-		t.Errorf("counted %v requests, want 2", got)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		n := startLeader(t)
+		for name, raw := range map[string][]byte{
+			"truncated field": {0x0a, 0x7f},
+			"noise":           []byte("\xff\xff\xff\xff"),
+		} {
+			var result []byte
+			err := n.public.Invoke(testContext(t), leasepb.LeaseService_List_FullMethodName, raw, &result, grpc.ForceCodec(rawCodec{}))
+			t.Log(name)
+			wantInvalid(t, err, "request")
+		}
+		if got := requestCount(t, n, "LeaseService/List", "INVALID"); got != 2 {
+			t.Errorf("counted %v requests, want 2", got)
+		}
+	})
 }
 
 // Protobuf refuses to encode invalid UTF-8. So each request has the placeholder "???", which is replaced by
 // three bytes of invalid UTF-8 after encoding.
 func TestInvalidUTF8NamesTheField(t *testing.T) {
-	n := startLeader(t)
-	for field, c := range map[string]struct {
-		method  string
-		request proto.Message
-	}{
-		"key":        {leasepb.LeaseService_BatchRenew_FullMethodName, &leasepb.BatchRenewRequest{Renewals: []*leasepb.RenewRequest{renewal("k"), renewal("???")}}},
-		"owner":      {leasepb.LeaseService_Acquire_FullMethodName, &leasepb.AcquireRequest{Key: "k", Owner: "???"}},
-		"attributes": {leasepb.LeaseService_Acquire_FullMethodName, &leasepb.AcquireRequest{Attributes: map[string]string{"???": "v"}}},
-		"prefix":     {leasepb.LeaseService_List_FullMethodName, &leasepb.ListRequest{Prefix: "???"}},
-		"page_token": {leasepb.LeaseService_List_FullMethodName, &leasepb.ListRequest{PageToken: "???"}},
-	} {
-		raw := []byte(strings.Replace(string(encoded(t, c.request)), "???", "a\xffb", 1))
-		wantInvalid(t, n.public.Invoke(testContext(t), c.method, raw, new([]byte), grpc.ForceCodec(rawCodec{})), field)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		n := startLeader(t)
+		for field, c := range map[string]struct {
+			method  string
+			request proto.Message
+		}{
+			"key":        {leasepb.LeaseService_BatchRenew_FullMethodName, &leasepb.BatchRenewRequest{Renewals: []*leasepb.RenewRequest{renewal("k"), renewal("???")}}},
+			"owner":      {leasepb.LeaseService_Acquire_FullMethodName, &leasepb.AcquireRequest{Key: "k", Owner: "???"}},
+			"attributes": {leasepb.LeaseService_Acquire_FullMethodName, &leasepb.AcquireRequest{Attributes: map[string]string{"???": "v"}}},
+			"prefix":     {leasepb.LeaseService_List_FullMethodName, &leasepb.ListRequest{Prefix: "???"}},
+			"page_token": {leasepb.LeaseService_List_FullMethodName, &leasepb.ListRequest{PageToken: "???"}},
+		} {
+			raw := []byte(strings.Replace(string(encoded(t, c.request)), "???", "a\xffb", 1))
+			wantInvalid(t, n.public.Invoke(testContext(t), c.method, raw, new([]byte), grpc.ForceCodec(rawCodec{})), field)
+		}
+	})
 }
 
 func TestCanceledCallIsNotProposed(t *testing.T) {
-	n := startLeader(t)
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	_, err := n.leases.Renew(ctx, renewal("k"))
-	if got := wire.FromCall(err, wire.Mutates); !errors.Is(got, lease.ErrUnavailable) || !errors.Is(got, context.Canceled) {
-		t.Errorf("canceled Renew = %v, want ErrUnavailable and Canceled", got)
-	}
-	if len(n.proposed) != 0 {
-		t.Error("canceled call was proposed")
-	}
+	synctest.Test(t, func(t *testing.T) {
+		n := startLeader(t)
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		_, err := n.leases.Renew(ctx, renewal("k"))
+		if got := wire.FromCall(err, wire.Mutates); !errors.Is(got, lease.ErrUnavailable) || !errors.Is(got, context.Canceled) {
+			t.Errorf("canceled Renew = %v, want ErrUnavailable and Canceled", got)
+		}
+		if len(n.proposed) != 0 {
+			t.Error("canceled call was proposed")
+		}
+	})
 }

@@ -54,7 +54,7 @@ func TestMetricsSeparateCancellationFromTimeout(t *testing.T) {
 }
 
 func testMetricsSeparateCancellationFromTimeout(t *testing.T) {
-	leader, follower := startPairInBubble(t)
+	leader, follower := startPair(t)
 	begun := blockCalls(leader)
 	for name, n := range map[string]*testNode{"leader": leader, "follower": follower} {
 		conns := map[string]grpc.ClientConnInterface{"unary": n.public, "on a stream": n.streamed(t, n.public)}

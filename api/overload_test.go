@@ -114,31 +114,33 @@ func TestCallStreamDropsCallsThatExpireInQueue(t *testing.T) {
 // whether the call is on a call stream (Acquire), unary (BatchRenew) or HTTP, and whether it is forwarded or
 // not.
 func TestCancellationReachesLeader(t *testing.T) {
-	leader, follower := startPair(t)
-	proposed := make(chan context.Context, 1)
-	leader.mu.Lock()
-	leader.propose = func(ctx context.Context, _ []protocol.Mutation) ([]protocol.Outcome, error) {
-		proposed <- ctx
-		<-ctx.Done()
-		return nil, lease.ErrUnavailable
-	}
-	leader.mu.Unlock()
-	check := func(how string, giveUp func()) {
-		ctx := <-proposed
-		giveUp()
-		select {
-		case <-ctx.Done():
-		case <-time.After(10 * time.Second):
-			t.Errorf("%s: the proposal was not canceled", how)
+	synctest.Test(t, func(t *testing.T) {
+		leader, follower := startPair(t)
+		proposed := make(chan context.Context, 1)
+		leader.mu.Lock()
+		leader.propose = func(ctx context.Context, _ []protocol.Mutation) ([]protocol.Outcome, error) {
+			proposed <- ctx
+			<-ctx.Done()
+			return nil, lease.ErrUnavailable
 		}
-	}
-	for _, n := range []*testNode{leader, follower} {
-		for _, method := range []string{"Acquire", "BatchRenew"} {
-			ctx, cancel := context.WithCancel(t.Context())
-			go func() { _, _ = callsByMethod()[method](ctx, n.leases) }()
-			check(method+" at "+n.id, cancel)
+		leader.mu.Unlock()
+		check := func(how string, giveUp func()) {
+			ctx := <-proposed
+			giveUp()
+			select {
+			case <-ctx.Done():
+			case <-time.After(10 * time.Second):
+				t.Errorf("%s: the proposal was not canceled", how)
+			}
 		}
-		conn := requestUnread(t, serveHTTP(t, n), "POST /v1/acquire", `{"key":"k","owner":"o","ttl_ms":1000}`)
-		check("HTTP at "+n.id, func() { _ = conn.Close() })
-	}
+		for _, n := range []*testNode{leader, follower} {
+			for _, method := range []string{"Acquire", "BatchRenew"} {
+				ctx, cancel := context.WithCancel(t.Context())
+				go func() { _, _ = callsByMethod()[method](ctx, n.leases) }()
+				check(method+" at "+n.id, cancel)
+			}
+			conn := n.requestUnread(t, serveHTTP(t, n), "POST /v1/acquire", `{"key":"k","owner":"o","ttl_ms":1000}`)
+			check("HTTP at "+n.id, func() { _ = conn.Close() })
+		}
+	})
 }

@@ -18,7 +18,7 @@ import (
 // openPort returns a port without servers, and a function that connects to it and sends first, one
 // byte at a time. Call it in a bubble.
 func openPort(t *testing.T) (_ *api.Port, send func(first string) net.Conn) {
-	n, _ := startPairInBubble(t)
+	n, _ := startPair(t)
 	listener := bufconn.Listen(1)
 	port := api.OpenPort(listener, n.gateway, nil)
 	t.Cleanup(func() { _ = port.Close() })
@@ -80,7 +80,7 @@ func TestPortClosesUndecidedConnections(t *testing.T) {
 // The server must close the connection, or that proxy's clients would stay in wait queues.
 func TestGatewayClosesSilentHTTP2Connections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n, _ := startPairInBubble(t)
+		n, _ := startPair(t)
 		server, listener := &http.Server{}, bufconn.Listen(1<<10)
 		n.gateway.Configure(server)
 		go func() { _ = server.Serve(listener) }()

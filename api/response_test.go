@@ -144,11 +144,10 @@ func TestUnreadBatchesUseBoundedMemory(t *testing.T) {
 		f.leads = true
 		f.leader = api.Leader{ID: "n1", APIAddr: "n1:7201"}
 		f.propose = grantLarge
+		f.network = nil
 		node.ResponseBudget = budget
 	})
-	dial := func(ctx context.Context) (net.Conn, error) {
-		return (&net.Dialer{}).DialContext(ctx, "tcp", strings.TrimPrefix(n.public.Target(), "passthrough:///"))
-	}
+	dial := func(ctx context.Context) (net.Conn, error) { return n.dialContext(ctx, addrOf(n.public)) }
 
 	// Send the batches. Every second connection does not even read its socket.
 	var sending sync.WaitGroup

@@ -262,33 +262,35 @@ func TestWatchSendsPositionBeforeEvents(t *testing.T) {
 }
 
 func TestWatchSendsPositionFirstUnderLoad(t *testing.T) {
-	n := startWatched(t, eventlog.Limits{}, watch.Options{})
-	stop := make(chan struct{})
-	stopped := make(chan struct{})
-	go func() {
-		defer close(stopped)
-		for {
-			select {
-			case <-stop:
-				return
-			default:
-				if err := n.eventLog.Await(t.Context(), n.applyEntry(grantChange("k", nil))); err != nil {
+	synctest.Test(t, func(t *testing.T) {
+		n := startWatched(t, eventlog.Limits{}, watch.Options{})
+		stop := make(chan struct{})
+		stopped := make(chan struct{})
+		go func() {
+			defer close(stopped)
+			for {
+				select {
+				case <-stop:
 					return
+				default:
+					if err := n.eventLog.Await(t.Context(), n.applyEntry(grantChange("k", nil))); err != nil {
+						return
+					}
 				}
 			}
+		}()
+		defer func() { close(stop); <-stopped }()
+		for range 30 {
+			stream, cancel := n.watchFor(t, &leasepb.WatchRequest{})
+			first := recvUpdate(t, stream)
+			if first.Position == (lease.Position{}) || len(first.Events) > 0 {
+				t.Fatalf("the first message is at %v and has %d events, want only a position",
+					first.Position, len(first.Events))
+			}
+			if next := recvUpdate(t, stream); len(next.Events) == 0 || next.Events[0].Index != first.Position.Index+1 {
+				t.Fatalf("update after %v = %+v, want events at the next index", first.Position, next)
+			}
+			cancel()
 		}
-	}()
-	defer func() { close(stop); <-stopped }()
-	for range 30 {
-		stream, cancel := n.watchFor(t, &leasepb.WatchRequest{})
-		first := recvUpdate(t, stream)
-		if first.Position == (lease.Position{}) || len(first.Events) > 0 {
-			t.Fatalf("the first message is at %v and has %d events, want only a position",
-				first.Position, len(first.Events))
-		}
-		if next := recvUpdate(t, stream); len(next.Events) == 0 || next.Events[0].Index != first.Position.Index+1 {
-			t.Fatalf("update after %v = %+v, want events at the next index", first.Position, next)
-		}
-		cancel()
-	}
+	})
 }

@@ -201,42 +201,44 @@ func testWatchSendsPositionAtStartAndWhenIdle(t *testing.T) {
 // One entry has 25,000 events, which need several messages. Only the last message may have a position, because a client
 // that resumes from there must not miss any of the events.
 func TestWatchSplitsLargeEntryWithOnePosition(t *testing.T) {
-	n := startWatched(t, eventlog.Limits{}, watch.Options{})
-	stream := n.watch(t, &leasepb.WatchRequest{})
-	recvUpdate(t, stream)
-	changes := make([]eventlog.RecordChange, 25_000)
-	for i := range changes {
-		changes[i] = grantChange(fmt.Sprintf("%05d", i), nil)
-	}
-	n.applyEntry(changes...)
+	synctest.Test(t, func(t *testing.T) {
+		n := startWatched(t, eventlog.Limits{}, watch.Options{})
+		stream := n.watch(t, &leasepb.WatchRequest{})
+		recvUpdate(t, stream)
+		changes := make([]eventlog.RecordChange, 25_000)
+		for i := range changes {
+			changes[i] = grantChange(fmt.Sprintf("%05d", i), nil)
+		}
+		n.applyEntry(changes...)
 
-	// Read up to the first message with a new position. A periodic update from before the entry may come first.
-	var events []lease.Event
-	var u lease.WatchUpdate
-	messages := 0
-	for {
-		u = recvUpdate(t, stream)
-		messages++
-		events = append(events, u.Events...)
-		if len(u.Events) > 0 {
-			require.Equal(t, u.Events[0].At, u.Now, "clock of a part of the entry")
+		// Read up to the first message with a new position. A periodic update from before the entry may come first.
+		var events []lease.Event
+		var u lease.WatchUpdate
+		messages := 0
+		for {
+			u = recvUpdate(t, stream)
+			messages++
+			events = append(events, u.Events...)
+			if len(u.Events) > 0 {
+				require.Equal(t, u.Events[0].At, u.Now, "clock of a part of the entry")
+			}
+			hasPosition := u.Position != (lease.Position{})
+			isFromBeforeEntry := u.Position == position(0) && len(u.Events) == 0
+			if hasPosition && !isFromBeforeEntry {
+				break
+			}
 		}
-		hasPosition := u.Position != (lease.Position{})
-		isFromBeforeEntry := u.Position == position(0) && len(u.Events) == 0
-		if hasPosition && !isFromBeforeEntry {
-			break
-		}
-	}
 
-	if u.Position != position(1) || messages < 3 || len(events) != len(changes) {
-		t.Errorf("%d messages with %d events up to %v, want at least 3 with all events up to position 1",
-			messages, len(events), u.Position)
-	}
-	for i, e := range events {
-		if e.Record.Key != changes[i].After.Key {
-			t.Fatalf("event %d has unexpected key %s", i, e.Record.Key)
+		if u.Position != position(1) || messages < 3 || len(events) != len(changes) {
+			t.Errorf("%d messages with %d events up to %v, want at least 3 with all events up to position 1",
+				messages, len(events), u.Position)
 		}
-	}
+		for i, e := range events {
+			if e.Record.Key != changes[i].After.Key {
+				t.Fatalf("event %d has unexpected key %s", i, e.Record.Key)
+			}
+		}
+	})
 }
 
 // Twenty watches stop reading while large events pile up. Each must end with a WatchTooSlowError, either
@@ -260,53 +262,55 @@ func TestWatchCancelsSlowClient(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			n := startWatched(t, c.limits, c.opts)
+			synctest.Test(t, func(t *testing.T) {
+				n := startWatched(t, c.limits, c.opts)
 
-			// Open the watches. Their clients run in this process, so fixed flow-control windows keep their buffers
-			// from distorting the heap measurement.
-			addr := strings.TrimPrefix(n.public.Target(), "passthrough:///")
-			conn := connect(t, addr, grpc.WithInitialWindowSize(64<<10), grpc.WithInitialConnWindowSize(64<<10))
-			n.leases = leasepb.NewLeaseServiceClient(conn)
-			var streams []watchStream
-			for range 20 {
-				streams = append(streams, n.watch(t, &leasepb.WatchRequest{}))
-				recvUpdate(t, streams[len(streams)-1])
-			}
-
-			// Add events of 4 kB each, which nobody reads.
-			before := liveHeap()
-			for i := range c.entries {
-				n.applyEntry(grantChange(fmt.Sprint(i%100), large))
-			}
-			require.NoError(t, n.eventLog.Await(testContext(t), uint64(c.entries)))
-			if c.opts.SendTimeout > 0 {
-				polltest.Eventually(t, 20*time.Second, "all watches are canceled", func() bool {
-					return gauge(t, n, "leasenode_slow_watchers_total") == 20
-				})
-			}
-
-			// The node's memory stays bounded. Its event log and its limit on unread messages, the send budget, take
-			// about 90 MB, plus the clients. A queue per watcher would take 20 times the size of the events.
-			grown := int64(liveHeap()) - int64(before)
-			t.Logf("after %d MB of events that 20 watchers have not read, the heap has %d MB more",
-				c.entries*4/1000, grown>>20)
-			if grown > 200<<20 {
-				t.Error("the heap grew by more than the event log and the send budget")
-			}
-
-			// Each watch ends with an error whose Last is the last position that the client has received.
-			for _, stream := range streams {
-				last, err := drain(stream)
-				var slow *protocol.WatchTooSlowError
-				require.ErrorAs(t, err, &slow)
-				require.Equal(t, "c-1", slow.Last.ClusterID)
-				// A message that timed out may still have been delivered, so the positions can differ in that case.
-				if c.opts.SendTimeout == 0 && last.Index > 0 {
-					require.Equal(t, last, slow.Last)
+				// Open the watches. Their clients run in this process, so fixed flow-control windows keep their buffers
+				// from distorting the heap measurement.
+				addr := addrOf(n.public)
+				conn := n.connect(t, addr, grpc.WithInitialWindowSize(64<<10), grpc.WithInitialConnWindowSize(64<<10))
+				n.leases = leasepb.NewLeaseServiceClient(conn)
+				var streams []watchStream
+				for range 20 {
+					streams = append(streams, n.watch(t, &leasepb.WatchRequest{}))
+					recvUpdate(t, streams[len(streams)-1])
 				}
-			}
-			assert.Equal(t, 20.0, gauge(t, n, "leasenode_slow_watchers_total"), "canceled watches")
-			assert.Zero(t, gauge(t, n, "leasenode_watchers"), "open watches")
+
+				// Add events of 4 kB each, which nobody reads.
+				before := liveHeap()
+				for i := range c.entries {
+					n.applyEntry(grantChange(fmt.Sprint(i%100), large))
+				}
+				require.NoError(t, n.eventLog.Await(testContext(t), uint64(c.entries)))
+				if c.opts.SendTimeout > 0 {
+					polltest.Eventually(t, 20*time.Second, "all watches are canceled", func() bool {
+						return gauge(t, n, "leasenode_slow_watchers_total") == 20
+					})
+				}
+
+				// The node's memory stays bounded. Its event log and its limit on unread messages, the send budget, take
+				// about 90 MB, plus the clients. A queue per watcher would take 20 times the size of the events.
+				grown := int64(liveHeap()) - int64(before)
+				t.Logf("after %d MB of events that 20 watchers have not read, the heap has %d MB more",
+					c.entries*4/1000, grown>>20)
+				if grown > 200<<20 {
+					t.Error("the heap grew by more than the event log and the send budget")
+				}
+
+				// Each watch ends with an error whose Last is the last position that the client has received.
+				for _, stream := range streams {
+					last, err := drain(stream)
+					var slow *protocol.WatchTooSlowError
+					require.ErrorAs(t, err, &slow)
+					require.Equal(t, "c-1", slow.Last.ClusterID)
+					// A message that timed out may still have been delivered, so the positions can differ in that case.
+					if c.opts.SendTimeout == 0 && last.Index > 0 {
+						require.Equal(t, last, slow.Last)
+					}
+				}
+				assert.Equal(t, 20.0, gauge(t, n, "leasenode_slow_watchers_total"), "canceled watches")
+				assert.Zero(t, gauge(t, n, "leasenode_watchers"), "open watches")
+			})
 		})
 	}
 }
@@ -362,61 +366,63 @@ func changesAfterPage(page int) []eventlog.RecordChange {
 // been listed already, and others have not. The listing must still add up to the state at one position, from which the
 // events continue. The event log retains the changes of only a few pages.
 func TestWatchListingIsConsistent(t *testing.T) {
-	n := startWatched(t, eventlog.Limits{Events: 16}, watch.Options{})
-	var changes []eventlog.RecordChange
-	for i := range 2500 {
-		changes = append(changes, grantChange(fmt.Sprintf("k/%04d", i), nil))
-	}
-	n.applyEntry(changes...)
-	pages := 0
-	n.locked(func() {
-		n.afterList = func() {
-			pages++
-			n.applyEntry(changesAfterPage(pages)...)
+	synctest.Test(t, func(t *testing.T) {
+		n := startWatched(t, eventlog.Limits{Events: 16}, watch.Options{})
+		var changes []eventlog.RecordChange
+		for i := range 2500 {
+			changes = append(changes, grantChange(fmt.Sprintf("k/%04d", i), nil))
+		}
+		n.applyEntry(changes...)
+		pages := 0
+		n.locked(func() {
+			n.afterList = func() {
+				pages++
+				n.applyEntry(changesAfterPage(pages)...)
+			}
+		})
+		stream := n.watch(t, &leasepb.WatchRequest{Prefix: "k/", Sync: true})
+		records := map[string]lease.Record{}
+		var u lease.WatchUpdate
+		for !u.Synced {
+			u = recvUpdate(t, stream)
+			for _, r := range u.Records {
+				records[r.Key] = r
+			}
+			require.Equal(t, initialClock, u.Now, "clock of a part of the listing")
+			if len(u.Events) > 0 || (!u.Synced && u.Position != (lease.Position{})) {
+				t.Fatalf("update within the listing: %+v, want no events, and no position until synced", u)
+			}
+		}
+		if pages < 3 || u.Position.Index <= 1 {
+			t.Fatalf("listed %d pages up to %v, want at least 3 and a position above 1", pages, u.Position)
+		}
+
+		// The listing must be the state at which its last page was read. With three pages, the order is:
+		//
+		//	entry 1 (creates the keys), page 1, entry 2, page 2, entry 3, page 3, entry 4
+		//
+		// So the listing is at position 3, and includes the changes after pages 1 and 2, but not those after page 3.
+		want := map[string]lease.Record{}
+		for _, c := range changes {
+			want[c.After.Key] = *c.After
+		}
+		want["k/0001"] = lease.Record{Key: "k/0001"} // a record without an epoch: retired since it was listed
+		for page := 1; page < pages; page++ {
+			for _, key := range []string{"k/0000", "k/1500", "k/2499"} {
+				r := want[key]
+				r.Epoch = uint64(page + 1)
+				want[key] = r
+			}
+			added := fmt.Sprintf("k/0000/%d", page)
+			want[added] = *grantChange(added, nil).After
+		}
+		assert.Equal(t, position(uint64(pages)), u.Position)
+		assert.Equal(t, want, records)
+		// The changes after the last page arrive as events: three new epochs, and the one new key under "k/".
+		if next := recvUpdate(t, stream); len(next.Events) != 4 || next.Events[0].Index != u.Position.Index+1 {
+			t.Errorf("update after the listing = %+v, want 4 events at the next index", next)
 		}
 	})
-	stream := n.watch(t, &leasepb.WatchRequest{Prefix: "k/", Sync: true})
-	records := map[string]lease.Record{}
-	var u lease.WatchUpdate
-	for !u.Synced {
-		u = recvUpdate(t, stream)
-		for _, r := range u.Records {
-			records[r.Key] = r
-		}
-		require.Equal(t, initialClock, u.Now, "clock of a part of the listing")
-		if len(u.Events) > 0 || (!u.Synced && u.Position != (lease.Position{})) {
-			t.Fatalf("update within the listing: %+v, want no events, and no position until synced", u)
-		}
-	}
-	if pages < 3 || u.Position.Index <= 1 {
-		t.Fatalf("listed %d pages up to %v, want at least 3 and a position above 1", pages, u.Position)
-	}
-
-	// The listing must be the state at which its last page was read. With three pages, the order is:
-	//
-	//	entry 1 (creates the keys), page 1, entry 2, page 2, entry 3, page 3, entry 4
-	//
-	// So the listing is at position 3, and includes the changes after pages 1 and 2, but not those after page 3.
-	want := map[string]lease.Record{}
-	for _, c := range changes {
-		want[c.After.Key] = *c.After
-	}
-	want["k/0001"] = lease.Record{Key: "k/0001"} // a record without an epoch: retired since it was listed
-	for page := 1; page < pages; page++ {
-		for _, key := range []string{"k/0000", "k/1500", "k/2499"} {
-			r := want[key]
-			r.Epoch = uint64(page + 1)
-			want[key] = r
-		}
-		added := fmt.Sprintf("k/0000/%d", page)
-		want[added] = *grantChange(added, nil).After
-	}
-	assert.Equal(t, position(uint64(pages)), u.Position)
-	assert.Equal(t, want, records)
-	// The changes after the last page arrive as events: three new epochs, and the one new key under "k/".
-	if next := recvUpdate(t, stream); len(next.Events) != 4 || next.Events[0].Index != u.Position.Index+1 {
-		t.Errorf("update after the listing = %+v, want 4 events at the next index", next)
-	}
 }
 
 // A listing sends a record again if it changes after it was listed. A renewal's event has no attributes, so the listing
@@ -428,47 +434,49 @@ func TestWatchListingIsConsistent(t *testing.T) {
 //
 // Every record must end up with its own attributes. In particular, the old lease of "0" must not get the new ones.
 func TestWatchListingCompletesRenewedRecords(t *testing.T) {
-	const keys = 100 // their attributes need several messages
-	n := startWatched(t, eventlog.Limits{}, watch.Options{ListRecords: keys - 1, ListBytes: 1 << 20})
-	attributes := map[string]string{"a": strings.Repeat("x", 4000)}
-	var grants, renewals []eventlog.RecordChange
-	for i := range keys {
-		renewal := grantChange(fmt.Sprint(i), nil)
-		renewal.Op = lease.OpRenew
-		renewal.After.LeaseUntil = pastGrantExpiry
-		renewals = append(renewals, renewal)
-		grants = append(grants, grantChange(fmt.Sprint(i), attributes))
-	}
-	replacement := grantChange("0", map[string]string{"a": "next"})
-	replacement.After.Epoch = 2
-	n.applyEntry(grants...)
-	afterPage := [][]eventlog.RecordChange{renewals, {replacement}}
-	n.locked(func() {
-		n.afterList = func() {
-			n.applyEntry(afterPage[0]...)
-			afterPage = afterPage[1:]
+	synctest.Test(t, func(t *testing.T) {
+		const keys = 100 // their attributes need several messages
+		n := startWatched(t, eventlog.Limits{}, watch.Options{ListRecords: keys - 1, ListBytes: 1 << 20})
+		attributes := map[string]string{"a": strings.Repeat("x", 4000)}
+		var grants, renewals []eventlog.RecordChange
+		for i := range keys {
+			renewal := grantChange(fmt.Sprint(i), nil)
+			renewal.Op = lease.OpRenew
+			renewal.After.LeaseUntil = pastGrantExpiry
+			renewals = append(renewals, renewal)
+			grants = append(grants, grantChange(fmt.Sprint(i), attributes))
+		}
+		replacement := grantChange("0", map[string]string{"a": "next"})
+		replacement.After.Epoch = 2
+		n.applyEntry(grants...)
+		afterPage := [][]eventlog.RecordChange{renewals, {replacement}}
+		n.locked(func() {
+			n.afterList = func() {
+				n.applyEntry(afterPage[0]...)
+				afterPage = afterPage[1:]
+			}
+		})
+		stream := n.watch(t, &leasepb.WatchRequest{Sync: true})
+		got := map[string]lease.Record{}
+		var u lease.WatchUpdate
+		for !u.Synced {
+			u = recvUpdate(t, stream)
+			for _, r := range u.Records {
+				got[r.Key] = r
+			}
+		}
+		for i, renewal := range renewals {
+			want := *renewal.After
+			want.Attributes = attributes
+			if i == 0 && u.Position.Index == 3 { // the listing includes the third entry, which is the replacement
+				want = *replacement.After
+			}
+			if r := got[want.Key]; !reflect.DeepEqual(r, want) {
+				t.Fatalf("key %s at %v: epoch %d until %v with %d attributes, want epoch %d until %v with 1",
+					want.Key, u.Position, r.Epoch, r.LeaseUntil, len(r.Attributes), want.Epoch, want.LeaseUntil)
+			}
 		}
 	})
-	stream := n.watch(t, &leasepb.WatchRequest{Sync: true})
-	got := map[string]lease.Record{}
-	var u lease.WatchUpdate
-	for !u.Synced {
-		u = recvUpdate(t, stream)
-		for _, r := range u.Records {
-			got[r.Key] = r
-		}
-	}
-	for i, renewal := range renewals {
-		want := *renewal.After
-		want.Attributes = attributes
-		if i == 0 && u.Position.Index == 3 { // the listing includes the third entry, which is the replacement
-			want = *replacement.After
-		}
-		if r := got[want.Key]; !reflect.DeepEqual(r, want) {
-			t.Fatalf("key %s at %v: epoch %d until %v with %d attributes, want epoch %d until %v with 1",
-				want.Key, u.Position, r.Epoch, r.LeaseUntil, len(r.Attributes), want.Epoch, want.LeaseUntil)
-		}
-	}
 }
 
 // listedSessions reads a listing to its end, and returns the session in the last record of each key.
@@ -490,131 +498,141 @@ func listedSessions(t *testing.T, stream watchStream) map[string]lease.SessionID
 // sessions 1 to 3, of which only 2 is alive. After the first page, the clock passes the expiry of all three leases, so
 // only "held" lives on. "late" must be listed without its session, and "early", from the first page, must be corrected.
 func TestWatchListingHasSessionsOnlyOfHeldLeases(t *testing.T) {
-	n := startWatched(t, eventlog.Limits{}, watch.Options{ListRecords: 2})
-	changes := []eventlog.RecordChange{grantChange("early", nil), grantChange("held", nil), grantChange("late", nil)}
-	for i, c := range changes {
-		c.After.Session = lease.SessionID(i + 1)
-	}
-	changes[1].InSession = true // the sessions of the others have expired
-	n.applyEntry(changes...)
-	n.locked(func() {
-		n.afterList = func() {
-			n.locked(func() { n.now = pastGrantExpiry })
-			n.applyEntry()
+	synctest.Test(t, func(t *testing.T) {
+		n := startWatched(t, eventlog.Limits{}, watch.Options{ListRecords: 2})
+		changes := []eventlog.RecordChange{grantChange("early", nil), grantChange("held", nil), grantChange("late", nil)}
+		for i, c := range changes {
+			c.After.Session = lease.SessionID(i + 1)
 		}
+		changes[1].InSession = true // the sessions of the others have expired
+		n.applyEntry(changes...)
+		n.locked(func() {
+			n.afterList = func() {
+				n.locked(func() { n.now = pastGrantExpiry })
+				n.applyEntry()
+			}
+		})
+		stream := n.watch(t, &leasepb.WatchRequest{Sync: true})
+		require.Equal(t, map[string]lease.SessionID{"early": 0, "held": 2, "late": 0}, listedSessions(t, stream))
 	})
-	stream := n.watch(t, &leasepb.WatchRequest{Sync: true})
-	require.Equal(t, map[string]lease.SessionID{"early": 0, "held": 2, "late": 0}, listedSessions(t, stream))
 }
 
 // "a" is listed with its session. Before the next page, it leaves the session and expires. The listing must
 // send it again, without the session.
 func TestWatchListingEndsLeaseThatIsDetachedMeanwhile(t *testing.T) {
-	n := startWatched(t, eventlog.Limits{}, watch.Options{ListRecords: 1})
-	attached := grantChange("a", nil)
-	attached.After.Session = 1
-	attached.InSession = true
-	withoutSession := grantChange("a", nil).After
-	detached := eventlog.RecordChange{Op: protocol.OpDetach, Before: attached.After, After: withoutSession}
-	n.applyEntry(attached, grantChange("b", nil))
-	n.locked(func() {
-		n.afterList = func() {
-			n.applyEntry(detached)
-			n.locked(func() { n.now, n.afterList = pastGrantExpiry, nil })
-			n.applyEntry()
-		}
+	synctest.Test(t, func(t *testing.T) {
+		n := startWatched(t, eventlog.Limits{}, watch.Options{ListRecords: 1})
+		attached := grantChange("a", nil)
+		attached.After.Session = 1
+		attached.InSession = true
+		withoutSession := grantChange("a", nil).After
+		detached := eventlog.RecordChange{Op: protocol.OpDetach, Before: attached.After, After: withoutSession}
+		n.applyEntry(attached, grantChange("b", nil))
+		n.locked(func() {
+			n.afterList = func() {
+				n.applyEntry(detached)
+				n.locked(func() { n.now, n.afterList = pastGrantExpiry, nil })
+				n.applyEntry()
+			}
+		})
+		stream := n.watch(t, &leasepb.WatchRequest{Sync: true})
+		require.Equal(t, map[string]lease.SessionID{"a": 0, "b": 0}, listedSessions(t, stream))
 	})
-	stream := n.watch(t, &leasepb.WatchRequest{Sync: true})
-	require.Equal(t, map[string]lease.SessionID{"a": 0, "b": 0}, listedSessions(t, stream))
 }
 
 // The event log retains the last 10 of 30 entries, so the valid positions are "c-1:20" to "c-1:30". The peer
 // port serves no watches at all.
 func TestWatchRejectsInvalidRequests(t *testing.T) {
-	n := startWatched(t, eventlog.Limits{Events: 10}, watch.Options{})
-	for i := range 30 {
-		n.applyEntry(grantChange(fmt.Sprint(i), nil))
-	}
-	require.NoError(t, n.eventLog.Await(testContext(t), 30))
-	for name, c := range map[string]struct {
-		req  *leasepb.WatchRequest
-		code lease.Code
-		grpc codes.Code
-	}{
-		"another cluster":    {&leasepb.WatchRequest{After: "c-2:30"}, lease.CodeInvalid, codes.InvalidArgument},
-		"the future":         {&leasepb.WatchRequest{After: "c-1:31"}, lease.CodeInvalid, codes.InvalidArgument},
-		"an empty position":  {&leasepb.WatchRequest{After: ":0"}, lease.CodeInvalid, codes.InvalidArgument},
-		"position with sync": {&leasepb.WatchRequest{After: "c-1:30", Sync: true}, lease.CodeInvalid, codes.InvalidArgument},
-		"a key and a prefix": {&leasepb.WatchRequest{Key: "k", Prefix: "k"}, lease.CodeInvalid, codes.InvalidArgument},
-		"a bad key":          {&leasepb.WatchRequest{Key: "\x00"}, lease.CodeInvalid, codes.InvalidArgument},
-		"a long prefix":      {&leasepb.WatchRequest{Prefix: strings.Repeat("k", 513)}, lease.CodeInvalid, codes.InvalidArgument},
-		"the past":           {&leasepb.WatchRequest{After: "c-1:19"}, lease.CodeCompacted, codes.OutOfRange},
-	} {
-		_, err := n.watch(t, c.req).Recv()
-		wantCode(t, err, wire.Reads, c.code)
-		if status.Code(err) != c.grpc {
-			t.Errorf("%s: Watch = %v, want %v", name, err, c.grpc)
+	synctest.Test(t, func(t *testing.T) {
+		n := startWatched(t, eventlog.Limits{Events: 10}, watch.Options{})
+		for i := range 30 {
+			n.applyEntry(grantChange(fmt.Sprint(i), nil))
 		}
-	}
-	if got := recvUpdate(t, n.watch(t, &leasepb.WatchRequest{After: position(20).String()})); len(got.Events) != 10 {
-		t.Errorf("Watch after the oldest position = %+v, want 10 events", got)
-	}
-	if got := requestCount(t, n, "LeaseService/Watch", "COMPACTED"); got != 1 {
-		t.Errorf("counted %v COMPACTED watches, want 1", got)
-	}
-	stream, err := leasepb.NewLeaseServiceClient(n.peer).Watch(testContext(t), &leasepb.WatchRequest{})
-	require.NoError(t, err)
-	_, err = stream.Recv()
-	wantCode(t, err, wire.Reads, lease.CodeUnavailable)
+		require.NoError(t, n.eventLog.Await(testContext(t), 30))
+		for name, c := range map[string]struct {
+			req  *leasepb.WatchRequest
+			code lease.Code
+			grpc codes.Code
+		}{
+			"another cluster":    {&leasepb.WatchRequest{After: "c-2:30"}, lease.CodeInvalid, codes.InvalidArgument},
+			"the future":         {&leasepb.WatchRequest{After: "c-1:31"}, lease.CodeInvalid, codes.InvalidArgument},
+			"an empty position":  {&leasepb.WatchRequest{After: ":0"}, lease.CodeInvalid, codes.InvalidArgument},
+			"position with sync": {&leasepb.WatchRequest{After: "c-1:30", Sync: true}, lease.CodeInvalid, codes.InvalidArgument},
+			"a key and a prefix": {&leasepb.WatchRequest{Key: "k", Prefix: "k"}, lease.CodeInvalid, codes.InvalidArgument},
+			"a bad key":          {&leasepb.WatchRequest{Key: "\x00"}, lease.CodeInvalid, codes.InvalidArgument},
+			"a long prefix":      {&leasepb.WatchRequest{Prefix: strings.Repeat("k", 513)}, lease.CodeInvalid, codes.InvalidArgument},
+			"the past":           {&leasepb.WatchRequest{After: "c-1:19"}, lease.CodeCompacted, codes.OutOfRange},
+		} {
+			_, err := n.watch(t, c.req).Recv()
+			wantCode(t, err, wire.Reads, c.code)
+			if status.Code(err) != c.grpc {
+				t.Errorf("%s: Watch = %v, want %v", name, err, c.grpc)
+			}
+		}
+		if got := recvUpdate(t, n.watch(t, &leasepb.WatchRequest{After: position(20).String()})); len(got.Events) != 10 {
+			t.Errorf("Watch after the oldest position = %+v, want 10 events", got)
+		}
+		if got := requestCount(t, n, "LeaseService/Watch", "COMPACTED"); got != 1 {
+			t.Errorf("counted %v COMPACTED watches, want 1", got)
+		}
+		stream, err := leasepb.NewLeaseServiceClient(n.peer).Watch(testContext(t), &leasepb.WatchRequest{})
+		require.NoError(t, err)
+		_, err = stream.Recv()
+		wantCode(t, err, wire.Reads, lease.CodeUnavailable)
+	})
 }
 
 func TestWatchOnLaggingFollowerStartsAtLeaderIndex(t *testing.T) {
-	leader := startWatched(t, eventlog.Limits{}, watch.Options{})
-	follower := startWith(t, "n2", func(f *fakeNode, _ *api.Config) {
-		f.eventLog = eventlog.Open(eventLogState{f}, eventlog.Limits{})
-		f.leader = api.Leader{ID: "n1"}
-		f.applied = 0
-		f.peers["n1"] = leader.peer
-	})
-	t.Cleanup(follower.eventLog.Close)
-	leader.applyEntry(grantChange("k", nil))
-	stream := follower.watch(t, &leasepb.WatchRequest{})
-	began := make(chan lease.WatchUpdate, 1)
-	go func() {
-		defer close(began)
-		if m, err := stream.Recv(); assert.NoError(t, err) {
-			u, err := wire.UpdateFromProto(m)
-			assert.NoError(t, err)
-			began <- u
+	synctest.Test(t, func(t *testing.T) {
+		leader := startWatched(t, eventlog.Limits{}, watch.Options{})
+		follower := startWith(t, "n2", func(f *fakeNode, _ *api.Config) {
+			f.eventLog = eventlog.Open(eventLogState{f}, eventlog.Limits{})
+			f.leader = api.Leader{ID: "n1"}
+			f.applied = 0
+			f.peers["n1"] = leader.peer
+		})
+		t.Cleanup(follower.eventLog.Close)
+		leader.applyEntry(grantChange("k", nil))
+		stream := follower.watch(t, &leasepb.WatchRequest{})
+		began := make(chan lease.WatchUpdate, 1)
+		go func() {
+			defer close(began)
+			if m, err := stream.Recv(); assert.NoError(t, err) {
+				u, err := wire.UpdateFromProto(m)
+				assert.NoError(t, err)
+				began <- u
+			}
+		}()
+		select {
+		case u := <-began:
+			t.Fatalf("received %+v, want nothing until the follower catches up", u)
+		case <-time.After(100 * time.Millisecond):
 		}
-	}()
-	select {
-	case u := <-began:
-		t.Fatalf("received %+v, want nothing until the follower catches up", u)
-	case <-time.After(100 * time.Millisecond):
-	}
-	follower.applyEntry(grantChange("k", nil))
-	if u := <-began; u.Position != position(1) || len(u.Events) > 0 {
-		t.Errorf("first update = %+v, want position 1 without events", u)
-	}
+		follower.applyEntry(grantChange("k", nil))
+		if u := <-began; u.Position != position(1) || len(u.Events) > 0 {
+			t.Errorf("first update = %+v, want position 1 without events", u)
+		}
+	})
 }
 
 // A client resumes from a position of the new leader, on a node that still follows the old one. The
 // position is valid, so the error must be retryable.
 func TestWatchWithDeposedLeaderIsRetryable(t *testing.T) {
-	deposed := startWatched(t, eventlog.Limits{}, watch.Options{})
-	deposed.locked(func() {
-		deposed.confirm = func(context.Context) error { return fmt.Errorf("deposed: %w", lease.ErrUnavailable) }
+	synctest.Test(t, func(t *testing.T) {
+		deposed := startWatched(t, eventlog.Limits{}, watch.Options{})
+		deposed.locked(func() {
+			deposed.confirm = func(context.Context) error { return fmt.Errorf("deposed: %w", lease.ErrUnavailable) }
+		})
+		follower := startWith(t, "n2", func(f *fakeNode, _ *api.Config) {
+			f.eventLog = eventlog.Open(eventLogState{f}, eventlog.Limits{})
+			f.leader = api.Leader{ID: "n1"}
+			f.applied = 0
+			f.peers["n1"] = deposed.peer
+		})
+		t.Cleanup(follower.eventLog.Close)
+		for _, n := range []*testNode{deposed, follower} {
+			_, err := n.watch(t, &leasepb.WatchRequest{After: position(7).String()}).Recv()
+			wantCode(t, err, wire.Reads, lease.CodeUnavailable)
+		}
 	})
-	follower := startWith(t, "n2", func(f *fakeNode, _ *api.Config) {
-		f.eventLog = eventlog.Open(eventLogState{f}, eventlog.Limits{})
-		f.leader = api.Leader{ID: "n1"}
-		f.applied = 0
-		f.peers["n1"] = deposed.peer
-	})
-	t.Cleanup(follower.eventLog.Close)
-	for _, n := range []*testNode{deposed, follower} {
-		_, err := n.watch(t, &leasepb.WatchRequest{After: position(7).String()}).Recv()
-		wantCode(t, err, wire.Reads, lease.CodeUnavailable)
-	}
 }

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/leasenode/leasenode/api/internal/sendbudget"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
 // A response counts against the memory budget until gRPC has sent it and frees its buffer. If the client cancels the
@@ -29,7 +30,7 @@ func TestDroppedResponseStopsCounting(t *testing.T) {
 		t.Errorf("%v bytes are unread, want at least %d", unread, largeBytes)
 	}
 	runtime.KeepAlive(m) // m is garbage from here on
-	for deadline := time.Now().Add(20 * time.Second); unreadBytes(t, registry) != 0; runtime.GC() {
+	for deadline := time.Now().Add(polltest.Limit()); unreadBytes(t, registry) != 0; runtime.GC() {
 		if time.Now().After(deadline) {
 			t.Fatal("the dropped response is still counted")
 		}
