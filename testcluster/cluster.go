@@ -22,11 +22,7 @@ import (
 	"github.com/leasenode/leasenode/node"
 )
 
-const (
-	maxNodes = 9
-	// readyTimeout allows for a heavily loaded machine.
-	readyTimeout = time.Minute
-)
+const maxNodes = 9
 
 // Cluster is a running cluster whose nodes are numbered from 0. Its methods report errors by
 // failing the test, so call them from the test's goroutine.
@@ -106,9 +102,11 @@ func (c *Cluster) networkOf(cl *client.Client) *network {
 	return n
 }
 
-// Leader waits up to a minute until the cluster serves requests, and returns the leader's number.
+// Leader waits until the cluster serves requests, and returns the leader's number. It fails the test
+// after half of the -timeout of go test, or after a minute if that is longer.
 func (c *Cluster) Leader() int {
 	c.t.Helper()
+	readyTimeout := max(time.Minute, polltest.Limit())
 	ctx, cancel := context.WithTimeout(context.Background(), readyTimeout)
 	defer cancel()
 	var leader int

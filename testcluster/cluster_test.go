@@ -11,13 +11,14 @@ import (
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/testcluster"
 )
 
 func TestLeaseSurvivesRestarts(t *testing.T) {
 	t.Parallel()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), polltest.Limit())
 	defer cancel()
 	cluster := testcluster.New(t, 3)
 	c := cluster.Client()
@@ -38,11 +39,11 @@ func TestLeaseSurvivesRestarts(t *testing.T) {
 
 func TestPartitionAffectsOneClient(t *testing.T) {
 	t.Parallel()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), polltest.Limit())
 	defer cancel()
 	cluster := testcluster.New(t, 1)
-	await := func(c *client.Client, owner string) *holder.Lease {
-		h, err := holder.New(c, holder.Config{Owner: owner, TTL: 2 * time.Second})
+	await := func(c *client.Client, owner string, ttl time.Duration) *holder.Lease {
+		h, err := holder.New(c, holder.Config{Owner: owner, TTL: ttl})
 		require.NoError(t, err)
 		t.Cleanup(h.Close)
 		l, err := h.Await(ctx, "k")
@@ -51,9 +52,9 @@ func TestPartitionAffectsOneClient(t *testing.T) {
 	}
 	a := cluster.Client()
 	b := cluster.Client()
-	first := await(a, "a")
+	first := await(a, "a", 2*time.Second)
 	cluster.Partition(a)
-	second := await(b, "b")
+	second := await(b, "b", time.Hour)
 	if first.Held() {
 		t.Error("the partitioned client still holds the key")
 	}

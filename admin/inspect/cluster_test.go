@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -21,12 +22,13 @@ import (
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/consensus/storage"
 	"github.com/leasenode/leasenode/internal/test/nodetest"
+	"github.com/leasenode/leasenode/internal/test/pipenet"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/node"
 )
 
-// waitTimeout limits each wait, and allows for a busy machine.
+// waitTimeout limits each wait, on the fake clock.
 const waitTimeout = 90 * time.Second
 
 const (
@@ -52,28 +54,30 @@ type clusterFixture struct {
 // truncated log, and stops them.
 func stoppedCluster(t *testing.T) clusterFixture {
 	t.Helper()
+	s := clusterFixture{dir: t.TempDir(), keys: map[string]lease.Record{}, held: map[string]bool{}}
+	synctest.Test(t, s.run)
+	return s
+}
+
+func (s *clusterFixture) run(t *testing.T) {
 	registries := make([]*prometheus.Registry, 3)
-	c := nodetest.New(t, 3, func(i int, _ *node.Config, deps *node.Deps) {
+	c := nodetest.NewOn(t, new(pipenet.Loopback), 3, func(i int, _ *node.Config, deps *node.Deps) {
 		deps.Tuning.SnapshotBytes = snapshotBytes
 		deps.Tuning.TrailingBytes = trailingBytes
 		deps.Tuning.LogRatio = 0
 		registries[i] = deps.Registry
 	})
+	c.Dir = s.dir // outlasts the bubble
 	c.StartNodes()
-	s := clusterFixture{dir: c.Dir, keys: map[string]lease.Record{}, held: map[string]bool{}}
-	s.fill(t, c.APIs, registries)
+	s.fill(t, c.Client(nil), registries)
 	for i := range c.Peers {
 		c.Stop(i)
 	}
-	return s
 }
 
 // fill alternately acquires and releases 40 keys, until there are enough snapshots.
-func (s *clusterFixture) fill(t *testing.T, apis []string, registries []*prometheus.Registry) {
+func (s *clusterFixture) fill(t *testing.T, client *client.Client, registries []*prometheus.Registry) {
 	t.Helper()
-	client, err := nodetest.Dial(apis)
-	require.NoError(t, err)
-	defer client.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	for i := 0; i < 250 || !s.hasTwoSnapshots(t); i++ {

@@ -197,7 +197,7 @@ func TestChecksDoNotMaskFaultsWithRetries(t *testing.T) {
 
 // Each deliberately broken store must still fail its checks if Subject.Retries is set.
 func TestBrokenStoresFailWithRetries(t *testing.T) {
-	testsize.Full(t, "TestBrokenStoresFail shows nearly the same")
+	testsize.Full(t, "runs every check against every broken store")
 	for name, c := range brokenStores(t) {
 		t.Run(name, func(t *testing.T) {
 			var failed []string
