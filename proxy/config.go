@@ -202,6 +202,8 @@ type system struct {
 	openScheduler func() (scheduler, error)
 	// decideHealth is [health.Decide].
 	decideHealth func(health.Decision, health.Input) health.Decision
+	// keepsExpectation says that net/http lacks the field that [forgetExpectation] clears.
+	keepsExpectation bool
 }
 
 type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
@@ -221,6 +223,7 @@ func newSystem() *system {
 		openStore:          tenantdb.OpenStore,
 		leaseClock:         holder.NewClock(),
 		clock:              lease.NewSystemClock(),
+		keepsExpectation:   !httpServerHas(expectationField),
 	}
 }
 

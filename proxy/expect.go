@@ -5,6 +5,9 @@ import (
 	"reflect"
 )
 
+// expectationField is where net/http's HTTP/1 response records that its request has an Expect header.
+const expectationField = "ecReader"
+
 // inviteBody sends 100 Continue if an HTTP/1.1 sender withholds its body. net/http would do so at the first read, but
 // not if the application has already responded by then, as it may in a bidirectional stream.
 func (req *request) inviteBody() {
@@ -30,7 +33,32 @@ func forgetExpectation(w http.ResponseWriter) {
 	if response.Kind() != reflect.Struct {
 		return
 	}
-	if field := response.FieldByName("ecReader"); field.CanAddr() {
+	if field := response.FieldByName(expectationField); field.CanAddr() {
 		reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem().SetZero()
 	}
+}
+
+// leadsToField reports whether t, or a type that it refers to, has a field of that name. That finds unexported types.
+func leadsToField(t reflect.Type, name string, seen map[reflect.Type]bool) bool {
+	if seen[t] {
+		return false
+	}
+	seen[t] = true
+	switch t.Kind() {
+	case reflect.Map:
+		return leadsToField(t.Key(), name, seen)
+	case reflect.Pointer, reflect.Array:
+		return leadsToField(t.Elem(), name, seen)
+	case reflect.Struct:
+		for field := range t.Fields() {
+			if field.Name == name || leadsToField(field.Type, name, seen) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+func httpServerHas(field string) bool {
+	return leadsToField(reflect.TypeFor[http.Server](), field, map[reflect.Type]bool{})
 }

@@ -81,6 +81,9 @@ func (c *Config) HideProcesses() {
 	c.system.findServer = func(string) (func() bool, error) { return nil, os.ErrPermission }
 }
 
+// SimulateOtherGo pretends that net/http lacks the field that the proxy clears. Call it after Simulate.
+func (c *Config) SimulateOtherGo() { c.system.keepsExpectation = !httpServerHas("renamedField") }
+
 // NeverStepAside hides all faults from the proxy's decisions about its health. Call it after Simulate.
 func (c *Config) NeverStepAside() {
 	c.system.decideHealth = func(last health.Decision, in health.Input) health.Decision {

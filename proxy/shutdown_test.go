@@ -304,6 +304,14 @@ func TestShutdownReportsKeysThatWereNotReleased(t *testing.T) {
 	})
 }
 
+func TestStartupWarnsOfAGoWhoseExpectationCannotBeForgotten(t *testing.T) {
+	simulate(t, func(s *service) {
+		require.NotContains(s, s.start().log.String(), "100-continue")
+		s.hasOtherGo = true
+		require.Contains(s, s.start().log.String(), "100-continue")
+	})
+}
+
 func TestStartupWaitsForASlowCluster(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.config.TTL = time.Minute

@@ -70,6 +70,7 @@ type service struct {
 	machine     proxy.Machine
 	// neverStepAside makes the replicas a control for their healing.
 	neverStepAside bool
+	hasOtherGo     bool
 	// hidesProcesses keeps a proxy from proving that its application has exited.
 	hidesProcesses bool
 	// workers limits the connections that an application accepts, unless it is 0.
@@ -205,6 +206,9 @@ func (s *service) launch(threads int, store *leasetest.Faulty) *replica {
 	c.SimulateFaults(r.dial, &r.disk)
 	if s.hidesProcesses {
 		c.HideProcesses()
+	}
+	if s.hasOtherGo {
+		c.SimulateOtherGo()
 	}
 	if s.neverStepAside {
 		c.NeverStepAside()
