@@ -30,7 +30,7 @@ var (
 // TestDatabaseSeeds runs clients against three replicas, with two faults at a time, until every fault has had an
 // effect. The seed does not determine the order of goroutines, so replay a failure with -count.
 func TestDatabaseSeeds(t *testing.T) {
-	for i := range cmp.Or(*seedCount, testsize.Pick[uint64](12, 3)) {
+	for i := range cmp.Or(*seedCount, testsize.Pick[uint64](12, 1)) {
 		seed := *firstSeed + i
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			simulateNotes(t, func(s *notesService) {

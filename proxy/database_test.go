@@ -4,9 +4,12 @@ package proxy_test
 
 import (
 	"context"
+	"database/sql"
 	"fmt"
 	"maps"
 	"net/http"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -639,6 +642,32 @@ func TestShutdownFailsIfItHasKeptTheOnlyCopy(t *testing.T) {
 		defer s.objects.mu.Unlock()
 		maps.Copy(s.objects.objects, stored) // for the check of the history
 	})
+}
+
+// A background job has committed just before the stop. Its neighbor closes cleanly.
+func TestShutdownFailsIfItDiscardsACommit(t *testing.T) {
+	for name, fault := range map[string]func(r *notesReplica, path string){
+		"store": func(r *notesReplica, _ string) { r.objects.inject("put data/"+acme, reject) },
+		"local file": func(r *notesReplica, path string) {
+			require.NoError(r.s, os.Mkdir(filepath.Dir(path)+"/pages-1.1.2-from-1.1.1.ltx", 0o700))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulateNotes(t, func(s *notesService) {
+				s.config.ShutdownDelay, s.config.SQLiteTimeout = 0, time.Second
+				owner := s.start()
+				owner.write("a")
+				paths, _ := filepath.Glob(s.tempDir + "/*/*/*/db.sqlite")
+				require.Len(s, paths, 1)
+				owner.writeToTenants(1, "a")
+				fault(owner, paths[0])
+				job := must(sql.Open("sqlite", paths[0]))
+				must(job.Exec("CREATE TABLE job (data)"))
+				require.NoError(s, job.Close())
+				require.ErrorContains(s, owner.stop(), "could not be stored")
+			})
+		})
+	}
 }
 
 // The marker lets the next owner notice a later loss. A sidecar closes its holder, and releases nothing.

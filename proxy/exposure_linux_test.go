@@ -20,6 +20,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/internal/test/memdir"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/porttest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -65,13 +66,14 @@ func TestExposedApplicationGetsNoDatabasesOrCallbacks(t *testing.T) {
 			c.Service, c.Keys = "tenants", []string{"/t/{key}/"}
 			c.Listen, c.Upstream = addresses[0], net.JoinHostPort(tt.upstream, port)
 			c.TTL, c.ShutdownDelay, c.AllowExposedUpstream = time.Hour, 0, tt.allowed
+			c.HangTimeout, c.SQLiteTimeout = time.Hour, time.Hour
 			if !tt.noDatabases {
 				c.SQLite = memdir.New(t)
 			}
 			if tt.callbacks {
 				c.Callback = "/hook"
 			}
-			ctx, stop := context.WithTimeout(t.Context(), time.Minute)
+			ctx, stop := context.WithTimeout(t.Context(), polltest.Limit())
 			defer stop()
 			c.Log = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
 				if a.Key == slog.MessageKey && a.Value.String() == "serving" {
@@ -116,7 +118,8 @@ func TestExposureIsCheckedWithoutNetlink(t *testing.T) {
 	require.ErrorIs(t, err, unix.EAFNOSUPPORT)
 
 	const test = "TestExposedApplicationGetsNoDatabasesOrCallbacks"
-	output, err := exec.CommandContext(t.Context(), must(os.Executable()), "-test.v", "-test.parallel=16", "-test.run=^"+test+"$").CombinedOutput()
+	output, err := exec.CommandContext(t.Context(), must(os.Executable()), "-test.v", "-test.parallel=16",
+		"-test.run=^"+test+"$", "-test.timeout="+polltest.Limit().String()).CombinedOutput()
 	assert.NoError(t, err)
 	assert.Contains(t, string(output), "--- PASS: "+test+" ")
 }

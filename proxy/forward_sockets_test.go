@@ -264,12 +264,13 @@ func listenPair(t *testing.T, handler http.HandlerFunc, options ...func(*proxy.C
 		c.Service, c.Keys = "tenants", []string{"/t/{key}/"}
 		c.Listen, c.Upstream = address, app.Listener.Addr().String()
 		c.TTL, c.ShutdownDelay, c.GracePeriod = time.Hour, 0, 0
+		c.HangTimeout, c.ClientTimeout = time.Hour, time.Hour
 		c.Log = slog.New(slog.NewTextHandler(&log, nil))
 		for _, apply := range options {
 			apply(&c)
 		}
 		proxies.Go(func() { assert.NoError(t, proxy.Run(t.Context(), cluster, c)) })
-		polltest.Eventually(t, time.Minute, "the proxy serves", func() bool { return strings.Contains(log.String(), "serving") })
+		polltest.Eventually(t, polltest.Limit(), "the proxy serves", func() bool { return strings.Contains(log.String(), "serving") })
 	}
 	return addresses
 }

@@ -39,11 +39,11 @@ func TestResponseToAnAbandonedRequestIsASignOfLife(t *testing.T) {
 		<-r.Context().Done() // the application learns that the client has left
 	}))
 	defer server.Close()
-	p := &proxy{Config: &Config{HangTimeout: time.Minute, system: newSystem()}, limits: connlimit.Proxy{Abandoned: 1}}
+	p := &proxy{Config: &Config{HangTimeout: time.Hour, system: newSystem()}, limits: connlimit.Proxy{Abandoned: 1}}
 	app := p.newApplication(server.Listener.Addr().String())
 	_, err := app.send(ctx, app.upstream, app.newRequest(http.MethodGet, "/"))
 	require.ErrorIs(t, err, context.Canceled)
-	polltest.Eventually(t, time.Minute, "the response is noticed", app.vitals.responded.Load)
+	polltest.Eventually(t, polltest.Limit(), "the response is noticed", app.vitals.responded.Load)
 	app.awaitAbandoned()
 }
 
@@ -109,7 +109,7 @@ func applicationThatDials(err error) *application {
 		conn, _ := net.Pipe()
 		return conn, err
 	}
-	c := &Config{HangTimeout: time.Minute, Log: slog.New(slog.DiscardHandler), system: system}
+	c := &Config{HangTimeout: time.Hour, Log: slog.New(slog.DiscardHandler), system: system}
 	return (&proxy{Config: c}).newApplication("app:80")
 }
 

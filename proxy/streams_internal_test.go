@@ -11,7 +11,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -47,7 +46,7 @@ func TestUnreadUploadsBlockNoOtherStream(t *testing.T) {
 
 	var uploads sync.WaitGroup
 	defer uploads.Wait()
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), polltest.Limit())
 	defer cancel()
 	conn, err := (&http.Transport{Protocols: &h2c}).NewClientConn(ctx, "http", server.Listener.Addr().String())
 	require.NoError(t, err)
@@ -70,7 +69,7 @@ func TestUnreadUploadsBlockNoOtherStream(t *testing.T) {
 	for range maxStreams - 1 {
 		uploads.Go(func() { _, _ = post("/unread", endlessBody{&read}) })
 	}
-	polltest.Eventually(t, time.Minute, "every upload has filled its window", func() bool {
+	polltest.Eventually(t, polltest.Limit(), "every upload has filled its window", func() bool {
 		return read.Load() > (maxStreams-1)*streamWindow
 	})
 	body := strings.Repeat("x", 2*streamWindow)

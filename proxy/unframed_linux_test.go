@@ -9,6 +9,8 @@ import (
 	"github.com/prometheus/procfs"
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
+
+	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 // checkedServer is a port that a test checks for survival.
@@ -67,6 +69,7 @@ func (s *checkedServer) lingering(t *testing.T) (n int) {
 }
 
 func TestSurvivalChecksUseUpNoPorts(t *testing.T) {
+	testsize.Full(t, "needs nearly all checks to end within survivalTimeout")
 	s := newCheckedServer(t)
 	go s.serve()
 	for range 200 {
