@@ -39,7 +39,7 @@ func (a slowAdministrator) Evict(ctx context.Context, req lease.EvictRequest) (l
 		return lease.Result{}, err
 	}
 	current, err := a.Cluster.Get(ctx, lease.GetRequest{Key: req.Key})
-	time.AfterFunc(a.remaining[req.Key], func() {
+	time.AfterFunc(a.remaining[req.Key]+time.Millisecond, func() { // never at the instant of a poll
 		_, _ = a.Release(context.Background(), lease.ReleaseRequest{Key: req.Key, Owner: current.Record.Owner, Epoch: req.Epoch})
 	})
 	return current, err

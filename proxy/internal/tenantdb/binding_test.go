@@ -373,6 +373,7 @@ func TestBindRejectsRootInTheDirectoryOfAnotherUser(t *testing.T) {
 	s := newService(t)
 	require.NoError(t, os.Chown(filepath.Dir(s.dir), 65534, 65534))
 	require.ErrorContains(t, s.bind(s.store(Location{s.dir, "notes"})), "belongs to user")
+	require.ErrorContains(t, s.adopt(s.store(Location{s.dir, "notes"})), "belongs to user")
 
 	shared := t.TempDir()
 	require.NoError(t, os.Mkdir(filepath.Join(shared, "tenants"), 0o750))

@@ -15,7 +15,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/objects"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/local"
 )
 
 // In these tests, a database closes with a commit that is not stored yet, or with the only copy of one that was.
@@ -374,6 +376,21 @@ func TestCloseOfAFormerOwnerDeletesNoNote(t *testing.T) {
 	})
 }
 
+// Another cluster may have adopted the store since the owner last read the manifest, and have notes of its own.
+func TestCloseDeletesNoNoteIfItCannotReadTheManifest(t *testing.T) {
+	onFakeClock(t, func(t *testing.T) {
+		f := &faults{target: request{"get " + objects.Manifest, 1}, lasts: true}
+		r := newSerialService(t).replica(withAlarms, f.install)
+		o := r.startWithAlarm()
+		o.exec("DELETE FROM leasenode_alarms")
+		o.flush()
+		f.start(nil)
+		time.Sleep(manifestTrust + time.Second)
+		require.NoError(t, o.Close(t.Context()))
+		require.Zero(t, r.requireWoken(lateAlarm))
+	})
+}
+
 // beginEdit returns an edit of "a" in which a command has added "b", and an alarm.
 func (r *replica) beginEdit() *Edit {
 	r.startWithAlarm().stop()
@@ -387,7 +404,7 @@ func (r *replica) beginEdit() *Edit {
 }
 
 func TestEditStoresItsCommitsOrKeepsThemAfterAnyFailure(t *testing.T) {
-	failEach(t, true, func(t *testing.T, f *faults) {
+	failEach(t, false, func(t *testing.T, f *faults) {
 		r := newSerialService(t).replica(withAlarms, f.install)
 		edit := r.beginEdit()
 		synctest.Wait()
@@ -451,4 +468,62 @@ func TestEditThatCannotBeKeptSaysSo(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestEditThatHasLostItsLeaseStoresNothing(t *testing.T) {
+	onFakeClock(t, func(t *testing.T) {
+		r := newSerialService(t).replica(withAlarms)
+		edit := r.beginEdit()
+		r.acquire(acme)
+		_, err := edit.Store(t.Context())
+		require.Error(t, err)
+		require.NotErrorIs(t, err, lease.ErrOutcomeUnknown)
+		require.Equal(t, "a", r.start(acme).notes())
+	})
+}
+
+// The captured file disappears while the marker or the note that precedes it is stored.
+func TestCloseAndEditReportAFileThatTheyCannotOpen(t *testing.T) {
+	onFakeClock(t, func(t *testing.T) {
+		f := new(faults)
+		r := newSerialService(t).replica(withAlarms, f.install)
+		edit, o := r.beginEdit(), r.start(neighborKey)
+		synctest.Wait()
+		f.start(func(request) {
+			for _, dir := range []local.Dir{edit.copy.Dir, o.copy.Dir} {
+				files, _ := filepath.Glob(string(dir) + "/*.ltx")
+				for _, path := range files {
+					_ = os.Remove(path)
+				}
+			}
+		})
+		_, err := edit.Store(t.Context())
+		require.ErrorIs(t, err, os.ErrNotExist)
+		o.commit("a")
+		require.ErrorIs(t, o.Close(t.Context()), ErrNotStored)
+	})
+}
+
+func TestRescueKeepsACopyThatItCannotLabel(t *testing.T) {
+	onFakeClock(t, func(t *testing.T) {
+		r := newSerialService(t).replica()
+		r.expectsLoss = true
+		o := r.start(acme).write("a", "b")
+		synctest.Wait()
+		files, err := r.takeFiles(o.copy.Dir, o.chainFiles())
+		require.NoError(t, err)
+		require.NoError(t, os.Mkdir(string(files.dir)+"/tenant.json", 0o700))
+		o.rescue(files, errAbsent)
+		require.Contains(t, r.log.String(), "erasing it will not delete that")
+		require.Equal(t, []string{"ab"}, r.keptNotes())
+	})
+}
+
+func TestCloseOfAManagerFailsIfItCannotDeleteItsWorkspace(t *testing.T) {
+	onFakeClock(t, func(t *testing.T) {
+		r := newSerialService(t).replica()
+		r.start(acme).grow(2 * minCachedBytes).stop()
+		defer obstruct(t, r.config.TempDir)()
+		require.Error(t, r.Close(), "the cache still has the tenant's rows")
+	})
 }

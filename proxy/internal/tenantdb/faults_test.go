@@ -155,16 +155,18 @@ func (s faultyStore) Get(ctx context.Context, name string, part objects.Range) (
 	return s.Store.Get(ctx, name, part)
 }
 
-// List fails after the first object, as on its second page.
+// List fails after half of the objects, as on a later page.
 func (s faultyStore) List(ctx context.Context, dir string, visit func(objects.Object)) error {
 	failure := s.check("list " + kindOf(dir))
-	isFirst := true
-	return errors.Join(failure, s.Store.List(ctx, dir, func(o objects.Object) {
-		if isFirst || failure == nil {
-			visit(o)
-		}
-		isFirst = false
-	}))
+	if failure == nil {
+		return s.Store.List(ctx, dir, visit)
+	}
+	var all []objects.Object
+	_ = s.Store.List(ctx, dir, func(o objects.Object) { all = append(all, o) })
+	for _, o := range all[:len(all)/2] {
+		visit(o)
+	}
+	return failure
 }
 
 // Delete fails after half of the objects.

@@ -114,3 +114,10 @@ func TestCaptureFailsIfItCannotMergeTheFilesOfCheckpoints(t *testing.T) {
 	_, _, err := r.copy.Capture(t.Context())
 	require.Error(t, err)
 }
+
+func TestCaptureFailsIfItCannotOpenTheWAL(t *testing.T) {
+	r := newRecording(t)
+	require.NoError(t, os.Remove(r.copy.walPath()))
+	_, _, err := r.copy.Capture(t.Context())
+	require.ErrorIs(t, err, os.ErrNotExist)
+}
