@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/internal/test/nodetest"
 	"github.com/leasenode/leasenode/internal/test/pipenet"
 	"github.com/leasenode/leasenode/internal/test/polltest"
@@ -55,7 +56,9 @@ func newClusterOn(t testing.TB, network nodetest.Network, n int) *cluster {
 	// net/http keeps a failed connection for 500 ms after its server has closed, and the bubble must outlast that.
 	t.Cleanup(func() { time.Sleep(time.Second) })
 	c := &cluster{t: t, clock: lease.NewSystemClock()}
+	dir := memdir.New(t) // first, so that it is removed after the nodes have stopped
 	c.Cluster = nodetest.NewOn(t, network, n, c.configureNode)
+	c.Dir = dir
 	return c
 }
 

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	holderTTL    = time.Hour // long, because it also limits a release's real-time wait for earlier requests
+	holderTTL    = time.Hour // long, because it also limits a release's wait for earlier requests
 	holderMargin = 10 * time.Minute
 	holderWindow = holderTTL - holderMargin
 )
@@ -69,7 +69,7 @@ func TestHolderDeadlinesOnRealNodes(t *testing.T) {
 }
 
 // noDeadlineStore ignores the holder's deadlines. They derive from a paused clock and can be as short
-// as a millisecond, while the nodes respond in real time.
+// as a millisecond, while the bubble's clock keeps running.
 type noDeadlineStore struct {
 	lease.Store
 	cluster *cluster
@@ -251,7 +251,7 @@ func releaseHandsOver(s *holderFixture) {
 }
 
 // failedReleaseStops checks that a failed release fences the lease, and leaves the key to expire. The holder retries
-// the release in real time, in batches, so those must fail too for the whole test.
+// the release on the bubble's clock, in batches, so those must fail too for the whole test.
 func failedReleaseStops(s *holderFixture) {
 	former := s.mustAcquire("a", 1)
 	s.store.FailAll(leasetest.Release, leasetest.Fault{Err: lease.ErrUnavailable})

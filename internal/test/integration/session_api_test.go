@@ -108,9 +108,8 @@ func attachOrders(ctx context.Context, c *policyCluster, session lease.SessionID
 
 // TestRevocationDetachesEveryForbiddenKey attaches many leases to a session, and then narrows the
 // policy to the first key. The owner's next renewal must detach all the others.
-//
-// It is not parallel, because its load would starve the other clusters in this process.
 func TestRevocationDetachesEveryForbiddenKey(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const n = 4100 // more than the leader detaches at a time
 		c := startPolicyCluster(t)
