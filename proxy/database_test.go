@@ -646,11 +646,16 @@ func TestShutdownFailsIfItHasKeptTheOnlyCopy(t *testing.T) {
 
 // A background job has committed just before the stop. Its neighbor closes cleanly.
 func TestShutdownFailsIfItDiscardsACommit(t *testing.T) {
-	for name, fault := range map[string]func(r *notesReplica, path string){
-		"store": func(r *notesReplica, _ string) { r.objects.inject("put data/"+acme, reject) },
-		"local file": func(r *notesReplica, path string) {
-			require.NoError(r.s, os.Mkdir(filepath.Dir(path)+"/pages-1.1.2-from-1.1.1.ltx", 0o700))
-		},
+	obstruct := func(r *notesReplica, path string) {
+		require.NoError(r.s, os.Mkdir(filepath.Dir(path)+"/pages-1.1.2-from-1.1.1.ltx", 0o700))
+	}
+	for name, test := range map[string]struct {
+		fault   func(r *notesReplica, path string)
+		crashes bool
+	}{
+		"store":                    {fault: func(r *notesReplica, _ string) { r.objects.inject("put data/"+acme, reject) }},
+		"local file":               {fault: obstruct},
+		"local file after a crash": {fault: obstruct, crashes: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			simulateNotes(t, func(s *notesService) {
@@ -660,10 +665,20 @@ func TestShutdownFailsIfItDiscardsACommit(t *testing.T) {
 				paths, _ := filepath.Glob(s.tempDir + "/*/*/*/db.sqlite")
 				require.Len(s, paths, 1)
 				owner.writeToTenants(1, "a")
-				fault(owner, paths[0])
+				if test.crashes { // during the drain, which a request prolongs; the WebSocket keeps the key until then
+					_, _ = owner.openSocket("/t/" + acme + "/upgraded")
+					s.tasks.Go(func() { owner.do(s.Context(), noteRequest{key: "k0", style: lingering}) })
+					time.Sleep(100 * time.Millisecond)
+					owner.signal()
+					time.Sleep(100 * time.Millisecond)
+				}
+				test.fault(owner, paths[0])
 				job := must(sql.Open("sqlite", paths[0]))
 				must(job.Exec("CREATE TABLE job (data)"))
 				require.NoError(s, job.Close())
+				if test.crashes {
+					owner.crash(errKilled)
+				}
 				require.ErrorContains(s, owner.stop(), "could not be stored")
 			})
 		})

@@ -116,6 +116,7 @@ func testCloseWithLastCommits(t *testing.T, f *faults, closeOwner func(owner) (b
 	_, err = o.sql.Exec("INSERT INTO notes VALUES ('lost')")
 	require.Error(t, err, "the application is locked out in any case")
 	require.NoFileExists(t, o.Path())
+	require.Empty(t, o.manager.databases())
 }
 
 // nextFile returns the path of the file that the owner's next capture writes, after that many others.

@@ -3,6 +3,8 @@
 package tenantdb
 
 import (
+	"context"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -12,8 +14,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/proxy/internal/objects"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/local"
 )
@@ -253,4 +257,51 @@ func TestErasureThatFailsNeitherDelaysNorHidesAnother(t *testing.T) {
 		mu.Unlock()
 		s.awaitNoObjects()
 	})
+}
+
+// lateStore completes an upload even if its caller has given up.
+type lateStore struct{ objects.Store }
+
+func (s lateStore) Put(ctx context.Context, name string, content *io.SectionReader) error {
+	return s.Store.Put(context.WithoutCancel(ctx), name, content)
+}
+
+// The erasure has finished when the tenant's data arrives in the store, or in a kept copy.
+func TestErasureIsRepeatedForWhatItHasOvertaken(t *testing.T) {
+	for name, overtaken := range map[string]func(r *replica, o owner, erase func()){
+		"upload": func(_ *replica, o owner, _ func()) {
+			o.commit("late")
+			_ = o.Close(o.t.Context())
+		},
+		"repair": func(_ *replica, o owner, _ func()) { require.NoError(o.t, o.audit(o.t.Context())) },
+		"rescue": func(r *replica, o owner, erase func()) {
+			files, err := r.takeFiles(o.copy.Dir, o.chainFiles())
+			require.NoError(r.t, err)
+			erase()
+			o.rescue(files, errAbsent)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onFakeClock(t, func(t *testing.T) {
+				f := new(faults)
+				r := newSerialService(t).replica(func(c *Config) { c.Store.objects.Store = lateStore{c.Store.objects.Store} }, f.install)
+				o := r.loseFiles()
+				erase := func() {
+					assert.NoError(t, o.lease.Forget(t.Context()))
+					time.Sleep(time.Second)
+					assert.Empty(t, r.tenantObjects())
+				}
+				f.start(func(r request) {
+					if r == (request{"put tenants/pages", 1}) {
+						erase()
+					}
+				})
+				overtaken(r, o, erase)
+				synctest.Wait()
+				require.Contains(t, r.log.String(), "erased a forgotten database")
+				require.Empty(t, r.tenantObjects())
+				require.Empty(t, r.keptNotes())
+			})
+		})
+	}
 }
