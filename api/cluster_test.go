@@ -59,8 +59,8 @@ func TestBackupNeedsAdminPermission(t *testing.T) {
 	})
 }
 
-// A leader that was deposed unnoticed may lack acknowledged writes, so it serves no kind of linearizable read. Nor does it
-// query its state before the confirmation: a new leader has its predecessor's last writes only after that.
+// A leader that was deposed unnoticed may lack acknowledged writes, so it serves no kind of linearizable read. Nor does
+// it query its state before the confirmation: a new leader has its predecessor's last writes only after that.
 func TestDeposedLeaderServesNoRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := startWith(t, "n1", func(f *fakeNode, node *api.Config) {

@@ -164,8 +164,8 @@ func TestHTTPBodyCountsBeforeDecoding(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := startWith(t, "n1", func(_ *fakeNode, n *api.Config) { n.Calls = api.NewCallBudget(256 << 10) })
 		addr := serveHTTP(t, n)
-		// A quarter of the budget (64 KiB) is for renewals, and the rest (192 KiB) for calls such as acquires. A body of
-		// 40 KiB counts as 80, because its buffer grows by doubling, so it fits only as an acquire.
+		// A quarter of the budget (64 KiB) is for renewals, and the rest (192 KiB) for calls such as acquires. A body
+		// of 40 KiB counts as 80, because its buffer grows by doubling, so it fits only as an acquire.
 		for head, want := range map[string]string{"POST /v1/renew": "429", "POST /v1/acquire": "400"} {
 			line, err := bufio.NewReader(n.requestUnread(t, addr, head, strings.Repeat("x", 40<<10))).ReadString('\n')
 			if !strings.Contains(line, want) {

@@ -107,8 +107,8 @@ func TestStatusReportsLaggingNodeUnhealthy(t *testing.T) {
 				t.Errorf("%d and %d applied: %s, want the follower's index and healthy = %v",
 					c.leaderIndex, c.followerIndex, formatMembers(s), c.healthy)
 			}
-			// Digests are compared at an index that all healthy nodes have. The follower has no digests, so there is such
-			// an index only if the follower is unhealthy, and thus left out.
+			// Digests are compared at an index that all healthy nodes have. The follower has no digests, so there is
+			// such an index only if the follower is unhealthy, and thus left out.
 			compared, wantCompared := s.GetDigestIndex() > 0, !c.healthy
 			if c.leaderIndex > c.followerIndex && compared != wantCompared {
 				t.Errorf("%d and %d applied: digests are compared at %d, want a comparison only if the follower is unhealthy",
@@ -303,8 +303,8 @@ func TestHealthTracksServingState(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		other := startLeader(t)
 		n := start(t, "n2")
-		// want waits until the whole server (the service "") and LeaseService report overall, and ClusterService reports
-		// local. Only ClusterService works without a leader.
+		// want waits until the whole server (the service "") and LeaseService report overall, and ClusterService
+		// reports local. Only ClusterService works without a leader.
 		want := func(what string, overall, local healthpb.HealthCheckResponse_ServingStatus) {
 			t.Helper()
 			polltest.Eventually(t, 20*time.Second, what, func() bool {

@@ -133,7 +133,8 @@ func TestReadWithoutConfirmationIsUnavailable(t *testing.T) {
 				injectFault(n.fakeNode)
 			})
 			_, err := n.leases.Get(testContext(t), &leasepb.GetRequest{Key: "k"})
-			// The node itself must say UNAVAILABLE, even if the outcome of its tick is unknown: a read is safe to retry.
+			// The node itself must say UNAVAILABLE, even if the outcome of its tick is unknown: a read is safe to
+			// retry.
 			t.Log(name)
 			wantCode(t, err, wire.Mutates, lease.CodeUnavailable)
 		}

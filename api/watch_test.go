@@ -288,8 +288,8 @@ func TestWatchCancelsSlowClient(t *testing.T) {
 					})
 				}
 
-				// The node's memory stays bounded. Its event log and its limit on unread messages, the send budget, take
-				// about 90 MB, plus the clients. A queue per watcher would take 20 times the size of the events.
+				// The node's memory stays bounded. Its event log and its limit on unread messages, the send budget,
+				// take about 90 MB, plus the clients. A queue per watcher would take 20 times the size of the events.
 				grown := int64(liveHeap()) - int64(before)
 				t.Logf("after %d MB of events that 20 watchers have not read, the heap has %d MB more",
 					c.entries*4/1000, grown>>20)

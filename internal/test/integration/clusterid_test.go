@@ -199,8 +199,8 @@ func TestClusterIDMismatchIsRejectedOnEveryTransport(t *testing.T) {
 		require.NoError(t, own.acquire(mixed, "k"))
 		require.NoError(t, other.acquire(other.Client(nil), "k")) // still free there
 
-		// Over HTTP, a header has the expected ID. Every response names the actual ID, and a linearizable read also reports
-		// its log index.
+		// Over HTTP, a header has the expected ID. Every response names the actual ID, and a linearizable read also
+		// reports its log index.
 		for _, test := range []struct {
 			path, id string
 			status   int

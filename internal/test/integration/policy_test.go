@@ -462,8 +462,8 @@ func TestTokenRotation(t *testing.T) {
 		c.write(second)
 		c.eventually("all nodes have the new policy", func(context.Context) bool {
 			_, err := worker.Renew(c.within(time.Minute), renew)
-			// The nodes reload at different times, so the renewal can reach one that does not know the new token yet. If an
-			// earlier attempt was cut off, that rejection appears only in the error's text.
+			// The nodes reload at different times, so the renewal can reach one that does not know the new token yet.
+			// If an earlier attempt was cut off, that rejection appears only in the error's text.
 			if err != nil && !strings.Contains(err.Error(), lease.ErrUnauthenticated.Error()) {
 				t.Errorf("Renew() during rotation = %v, want nil or a rejected token", err)
 			}

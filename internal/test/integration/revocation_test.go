@@ -119,8 +119,8 @@ func TestHolderWithoutPermissionFencesBeforeExpiry(t *testing.T) {
 			t.Errorf("Renew() = %v, want it denied", err)
 		}
 
-		// acquireAfter advances the clocks of both the holder and the cluster, and lets another owner try to acquire the
-		// key.
+		// acquireAfter advances the clocks of both the holder and the cluster, and lets another owner try to acquire
+		// the key.
 		acquireAfter := func(d time.Duration) error {
 			clock.skipped.Add(int64(d))
 			require.NoError(t, c.advance(c.within(time.Minute), d))

@@ -283,8 +283,8 @@ func TestRateQuotaSparesSessionRenewals(t *testing.T) {
 			session = lease.RenewSessionRequest{Session: opened.Session.ID, Owner: "worker-1"}
 			return err == nil
 		})
-		// These keys were never acquired, so all the releases fail. They also make the request too large for a call stream,
-		// on which the client normally sends its calls.
+		// These keys were never acquired, so all the releases fail. They also make the request too large for a call
+		// stream, on which the client normally sends its calls.
 		for i := range lease.MaxBatchRelease {
 			session.Releases = append(session.Releases, lease.ReleaseRequest{
 				Key:   orderRequest(i).Key,

@@ -185,8 +185,8 @@ func TestTracingFollowsForwardedAcquire(t *testing.T) {
 				}
 				c.Close() // flushes the spans
 				require.NoError(t, provider.Shutdown(c.within(time.Minute)))
-				// The expected path is the test's own span, the call on the follower, the forwarded call on the leader, and
-				// then the leader's commit or apply.
+				// The expected path is the test's own span, the call on the follower, the forwarded call on the leader,
+				// and then the leader's commit or apply.
 				call := "leasenode.v1.LeaseService/Acquire@"
 				parents := "acquire@ " + call + c.Peers[follower].ID + " " + call + c.Peers[leader].ID
 				for _, last := range []string{"commit", "apply"} {

@@ -130,7 +130,8 @@ func TestWaitersAreListedWithoutRequestIDs(t *testing.T) {
 		c.enqueue(ctx, client, "a")
 		for i := range c.Peers {
 			service := leasepb.NewLeaseServiceClient(c.raw(i))
-			// A plain connection does not retry during an election, and a new leader's queue is empty until the next poll.
+			// A plain connection does not retry during an election, and a new leader's queue is empty until the next
+			// poll.
 			var response *leasepb.WaitersResponse
 			c.eventually(c.Peers[i].ID+" reports one waiter and the leader", func(ctx context.Context) bool {
 				response, err = service.Waiters(ctx, &leasepb.WaitersRequest{Key: "k"})

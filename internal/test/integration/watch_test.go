@@ -51,9 +51,9 @@ func TestWatchIsIdenticalOnEveryNode(t *testing.T) {
 		events := eventsUpTo(unfiltered.events, end.Index)
 		c.checkHistory(events, start.Index, append(keysOf("a", keysPerPrefix), keysOf("b", keysPerPrefix)...))
 
-		// runLifecycles has acquired, renewed, forgotten, released and reacquired each key, which then expired. That is one
-		// renewal and five other events per key. There can be more renewals, because a retried renewal causes a second
-		// event, unlike the other mutations.
+		// runLifecycles has acquired, renewed, forgotten, released and reacquired each key, which then expired. That is
+		// one renewal and five other events per key. There can be more renewals, because a retried renewal causes a
+		// second event, unlike the other mutations.
 		const keys = 2 * keysPerPrefix
 		renewals := count(events, lease.Renewed)
 		assert.Equal(t, keys, count(events, lease.Expired), "expiries")
@@ -132,8 +132,8 @@ func TestWatchSyncReproducesState(t *testing.T) {
 		const nodes, selections = 3, 2
 		var synced atomic.Uint64 // the number of complete listings
 
-		// Each writer has a shard of the keys: with 20 shards, writer 3 has the keys 3, 23, 43 and so on. It creates them,
-		// and then acquires them at random until the listings are complete.
+		// Each writer has a shard of the keys: with 20 shards, writer 3 has the keys 3, 23, 43 and so on. It creates
+		// them, and then acquires them at random until the listings are complete.
 		keys, shards := testsize.Pick(2500, 600), testsize.Pick(50, 20) // a page has 250
 		for shard := range shards {
 			writers.Go(func() {
