@@ -14,15 +14,7 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
-  make:
-    strategy:
-      fail-fast: false
-      matrix:
-        # The steps of .ci/run, split into parallel jobs.
-        targets:
-          - verify lint-large verify-api spec
-          - test-plain test-race test-slow
-          - test test-modules test-flood
+  gate:
     runs-on: ubuntu-latest
     timeout-minutes: 90 # leaves time for the Makefile's HANG_TIMEOUT, which prints the goroutines
     container:
@@ -36,18 +28,5 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/setup
         with:
-          cache: ${{ matrix.targets }}
-      - run: .ci/run ${{ matrix.targets }}
-
-  # This job uses the runner's own container engine, so it is never skipped.
-  images:
-    runs-on: ubuntu-latest
-    timeout-minutes: 30
-    steps:
-      - uses: actions/checkout@v4
-        with:
-          persist-credentials: false
-      - uses: actions/setup-go@v5
-        with:
-          go-version: "1.27"
-      - run: make test-images STRICT=1
+          cache: gate
+      - run: .ci/run

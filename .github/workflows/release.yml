@@ -13,18 +13,18 @@ jobs:
 
   build:
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    timeout-minutes: 150
     container:
       image: golang:1.27-bookworm
       # The release tests install packages in their own namespaces.
-      options: --privileged --init
+      options: --privileged --init --shm-size 4g
     steps:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/setup
-      - run: .ci/run vulncheck test-release release
+      - run: .ci/run test-full vulncheck test-release release
       - uses: actions/upload-artifact@v4
         with:
           name: dist

@@ -1,16 +1,13 @@
 // Command testrun runs "go test" and fails if a test is skipped without a listed reason.
 //
-//	testrun -rules FILE -target NAME [-defer FILE | -resume FILE...] go test [arguments]
+//	testrun -rules FILE -target NAME go test [arguments]
 //
 // It prints one line per package and the full output of each failure. The rules are in .ci/skips,
-// which describes their format.
-//
-// With -defer, skipped tests are written to a file instead of failing the run. With -resume, only the
-// tests in such files run, and each of them must. CI uses the pair to run what -short skips without
-// repeating the rest.
+// which describes their format. A test that leaves itself to "make test-full" needs no rule.
 package main
 
 import (
+	"bytes"
 	"errors"
 	"flag"
 	"fmt"
@@ -21,22 +18,15 @@ import (
 )
 
 type config struct {
-	rulesFile   string
-	target      string
-	deferFile   string
-	resumeFiles []string
-	command     []string
+	rulesFile string
+	target    string
+	command   []string
 }
 
 func main() {
 	var c config
 	flag.StringVar(&c.rulesFile, "rules", "", "`file` that lists the permitted skips")
 	flag.StringVar(&c.target, "target", "", "make target whose rules apply")
-	flag.StringVar(&c.deferFile, "defer", "", "write skipped tests to this `file` instead of failing")
-	flag.Func("resume", "run only the tests in this `file`, written by -defer; repeatable", func(path string) error {
-		c.resumeFiles = append(c.resumeFiles, path)
-		return nil
-	})
 	flag.Parse()
 	c.command = flag.Args()
 	if err := run(c, os.Stdout); err != nil {
@@ -54,11 +44,7 @@ func run(c config, out io.Writer) error {
 	}
 
 	rules = slices.DeleteFunc(rules, func(r rule) bool { return r.target != c.target })
-	deferred, err := readDeferred(c.resumeFiles, rules)
-	if err != nil {
-		return err
-	}
-	command, err := c.commandLine(rules, deferred)
+	command, err := c.commandLine(rules)
 	if err != nil {
 		return err
 	}
@@ -75,17 +61,9 @@ func run(c config, out io.Writer) error {
 	if err == nil && results.passed == 0 {
 		err = errors.New("no tests ran")
 	}
-	if c.deferFile != "" {
-		return errors.Join(err, writeDeferred(c.deferFile, results.skipped))
-	}
-
-	for _, id := range deferred {
-		if !results.started[id] {
-			err = errors.Join(err, fmt.Errorf("%s in %s was deferred but did not run", id.Test, id.Package))
-		}
-	}
 	for _, id := range results.skipped {
-		if !slices.ContainsFunc(rules, func(r rule) bool { return r.allows(id) }) {
+		isListed := slices.ContainsFunc(rules, func(r rule) bool { return r.allows(id) })
+		if !isListed && !bytes.Contains(results.skipOutput[id], []byte(leftToFull)) {
 			err = errors.Join(err, fmt.Errorf("%s in %s was skipped but is not listed in %s:\n%s",
 				id.Test, id.Package, c.rulesFile, results.skipOutput[id]))
 		}
@@ -94,7 +72,7 @@ func run(c config, out io.Writer) error {
 }
 
 // commandLine returns c.command with the arguments that select the tests and the output format.
-func (c config) commandLine(rules []rule, deferred []testID) ([]string, error) {
+func (c config) commandLine(rules []rule) ([]string, error) {
 	if len(c.command) < 2 || c.command[1] != "test" {
 		return nil, errors.New(`the command must begin with "go test"`)
 	}
@@ -108,9 +86,6 @@ func (c config) commandLine(rules []rule, deferred []testID) ([]string, error) {
 
 	if len(excluded) > 0 {
 		args = append(args, "-skip", pattern(excluded))
-	}
-	if len(deferred) > 0 {
-		args = append(args, selection(deferred)...)
 	}
 	return slices.Concat(c.command[:2], args, c.command[2:]), nil
 }

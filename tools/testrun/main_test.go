@@ -33,6 +33,7 @@ func TestRun(t *testing.T) {
 		"build failure": {args: "-gcflags=-lang=go1.1", want: "requires go1.22"},
 		"no tests":      {args: "-run Nothing", want: "no tests ran"},
 		"unlisted skip": {args: "-short -run Slow", want: "too slow"},
+		"left to full":  {args: "-short -run Pass|Long", want: "1 passed, 0 failed, 1 skipped", ok: true},
 		"allowed skip": {
 			rules: "# comment\nci allow TestSlow/a+b the reason",
 			args:  "-short -run Slow",
@@ -67,37 +68,6 @@ func TestRun(t *testing.T) {
 				t.Errorf("output includes the log of a passing test:\n%s", got)
 			}
 		})
-	}
-}
-
-func TestResumeRunsOnlyDeferredTests(t *testing.T) {
-	rest := newConfig(t, "", "")
-	for _, test := range []string{"Slow", "Pass"} {
-		short := newConfig(t, "", "-short ./testdata/sample -run "+test)
-		short.deferFile = filepath.Join(t.TempDir(), "deferred")
-		rest.resumeFiles = append(rest.resumeFiles, short.deferFile)
-		if err := run(short, t.Output()); err != nil {
-			t.Fatal(err)
-		}
-	}
-	var out strings.Builder
-	if err := run(rest, &out); err != nil || !strings.Contains(out.String(), "2 passed, 0 failed, 0 skipped") {
-		t.Errorf("%v\n%s", err, &out)
-	}
-}
-
-func TestResumeFailsUnlessEachDeferredTestRuns(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "deferred")
-	const sample = "github.com/leasenode/leasenode/tools/testrun/testdata/sample"
-	if err := writeDeferred(file, []testID{{sample, "TestPass"}, {sample, "TestSlow/gone"}}); err != nil {
-		t.Fatal(err)
-	}
-	for rules, want := range map[string]string{"": "did not run", "ci exclude TestSlow why": "<nil>"} {
-		c := newConfig(t, rules, "")
-		c.resumeFiles = []string{file}
-		if got := fmt.Sprint(run(c, t.Output())); !strings.Contains(got, want) {
-			t.Errorf("with the rules %q: got %s, want %s", rules, got, want)
-		}
 	}
 }
 

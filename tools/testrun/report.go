@@ -26,7 +26,6 @@ type event struct {
 type report struct {
 	out            io.Writer
 	running        map[string]map[string][]byte // output so far, by package and test
-	started        map[testID]bool
 	passed, failed int
 	skipped        []testID
 	skipOutput     map[testID][]byte
@@ -36,7 +35,6 @@ func newReport(out io.Writer) *report {
 	return &report{
 		out:        out,
 		running:    map[string]map[string][]byte{},
-		started:    map[testID]bool{},
 		skipOutput: map[testID][]byte{},
 	}
 }
@@ -65,8 +63,6 @@ func (r *report) add(e event) {
 	switch e.Action {
 	case "build-output":
 		fmt.Fprint(r.out, e.Output)
-	case "run":
-		r.started[e.testID] = true
 	case "output":
 		if strings.HasPrefix(e.Output, "=== ") { // RUN, PAUSE, CONT or NAME
 			return

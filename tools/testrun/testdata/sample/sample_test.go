@@ -22,6 +22,8 @@ func TestSlow(t *testing.T) {
 	})
 }
 
+func TestLong(t *testing.T) { t.Skip("left to make test-full: takes long") }
+
 func TestExit(t *testing.T) {
 	t.Log("about to exit")
 	os.Exit(3)
