@@ -21,46 +21,30 @@ import (
 	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/node"
 )
 
 const repository = "../../.."
 
-// release is a build that users may run.
-type release struct {
-	version, commit           string
-	hasJournal, hasPriorities bool
-}
-
-// releases has each release, oldest first. Two of them report the same version.
-var releases = []release{
-	{version: "0.1.0", commit: "b8af9a15b28a6388b821e88dbdfb3528478e1b8b"},
-	{version: "0.1.0", commit: "ee312879e08fcdd887087a4ebbebab69afe470ec", hasJournal: true, hasPriorities: true},
-}
+// The latest release, and the version that its nodes report. Earlier ones are covered by their golden data.
+const (
+	releasedCommit  = "6e94b7f661de60af2a1f3e95bb89b7adc14d3856"
+	releasedVersion = "0.2.0-dev"
+)
 
 // Two binaries from one tree agree on every format, even on one that has changed by accident. So this builds the
-// releases from their own commits.
+// latest release from its own commit.
 func TestReleasesStayCompatible(t *testing.T) {
-	testsize.Full(t, "compiles each release")
+	testsize.Full(t, "compiles the release")
 	out, err := exec.Command("git", "-C", repository, "rev-parse", "--is-shallow-repository", "--show-prefix").Output()
 	if err != nil || strings.TrimSpace(string(out)) != "false" {
 		t.Skip("needs a clone with its whole history")
 	}
-	for _, r := range releases {
-		t.Run(r.version+"-"+r.commit[:8], func(t *testing.T) {
-			old, current := buildCommit(t, r.commit), binaries.Leasenode(t)
-			t.Run("stored data", func(t *testing.T) { testStoredData(t, r, old, current) })
-			if r.version != releases[len(releases)-1].version {
-				return // only adjacent versions run together
-			}
-			t.Run("mixed nodes", func(t *testing.T) { testMixedNodes(t, r, old, current) })
-			t.Run("mixed proxies", func(t *testing.T) { testMixedProxies(t, old, current) })
-			if r.hasPriorities {
-				t.Run("priorities of nodes", func(t *testing.T) { testMixedNodePriorities(t, old, current) })
-				t.Run("priorities of proxies", func(t *testing.T) { testMixedProxyPriorities(t, old, current) })
-			}
-		})
-	}
+	old, current := buildCommit(t, releasedCommit), binaries.Leasenode(t)
+	t.Run("stored data", func(t *testing.T) { testStoredData(t, old, current) })
+	t.Run("mixed nodes", func(t *testing.T) { testMixedNodes(t, old, current) })
+	t.Run("mixed proxies", func(t *testing.T) { testMixedProxies(t, old, current) })
+	t.Run("priorities of nodes", func(t *testing.T) { testMixedNodePriorities(t, old, current) })
+	t.Run("priorities of proxies", func(t *testing.T) { testMixedProxyPriorities(t, old, current) })
 }
 
 // buildCommit returns the leasenode binary of a commit of this repository.
@@ -81,7 +65,7 @@ func mustRun(t *testing.T, program string, args ...string) string {
 }
 
 // The old binary's nodes and proxy are killed. The current one must find everything in their files.
-func testStoredData(t *testing.T, r release, old, current string) {
+func testStoredData(t *testing.T, old, current string) {
 	t.Parallel()
 	c := newSnapshottingCluster(t, old)
 	c.StartAll()
@@ -97,7 +81,7 @@ func testStoredData(t *testing.T, r release, old, current string) {
 	load.waitFor(10)
 	acked := load.end()
 	require.NoError(t, first.Kill())
-	backup, records, history := c.backUpAndKill(r)
+	backup, records, history := c.backUpAndKill()
 
 	mustRun(t, current, "check", c.Nodes[0].DataDir, c.Nodes[1].DataDir, c.Nodes[2].DataDir)
 	c.Binary = current
@@ -131,9 +115,9 @@ func testStoredData(t *testing.T, r release, old, current string) {
 	}
 }
 
-// backUpAndKill returns the path of a backup and the cluster's contents, and kills the nodes. If r has a journal, each
-// node is left with an acknowledged grant that is only there.
-func (c *cluster) backUpAndKill(r release) (backup string, records map[string]lease.Record, history []lease.HistoryEntry) {
+// backUpAndKill returns the path of a backup and the cluster's contents, and kills the nodes. Each node is left with
+// an acknowledged grant that is only in its journal.
+func (c *cluster) backUpAndKill() (backup string, records map[string]lease.Record, history []lease.HistoryEntry) {
 	for attempt := range 5 { // a node may just then move its journal into raft.db
 		key := fmt.Sprint("last-grant-", attempt)
 		c.run(c.Binary, "acquire", key, "--owner", "o", "--ttl", "1h")
@@ -142,7 +126,7 @@ func (c *cluster) backUpAndKill(r release) (backup string, records map[string]le
 		c.AwaitAgreement()
 		records, history = c.contents()
 		c.KillAll()
-		if !r.hasJournal || c.countFilesWith("raft.db", key) == 0 && c.countFilesWith("raft.journal", key) == len(c.Nodes) {
+		if c.countFilesWith("raft.db", key) == 0 && c.countFilesWith("raft.journal", key) == len(c.Nodes) {
 			return backup, records, history
 		}
 		c.StartAll()
@@ -166,7 +150,7 @@ func (c *cluster) countFilesWith(name, text string) (count int) {
 
 // n1 keeps the old binary. n2 and n3 are upgraded under load, each version leads and sends the other a snapshot, and
 // both are downgraded again.
-func testMixedNodes(t *testing.T, r release, old, current string) {
+func testMixedNodes(t *testing.T, old, current string) {
 	t.Parallel()
 	c := newSnapshottingCluster(t, old)
 	c.StartAll()
@@ -179,7 +163,7 @@ func testMixedNodes(t *testing.T, r release, old, current string) {
 	for _, binary := range []string{old, current} {
 		c.Eventually("status shows the unfinished upgrade", func(ctx context.Context) bool {
 			out, _ := c.command(ctx, binary, "status").Output()
-			return strings.Contains(string(out), "n1 "+r.version+", n2 ")
+			return strings.Contains(string(out), "n1 "+releasedVersion+", n2 ")
 		})
 	}
 	for _, step := range []struct {
@@ -199,18 +183,7 @@ func testMixedNodes(t *testing.T, r release, old, current string) {
 		c.AwaitAgreement()
 	}
 
-	// After a crash, the end of the log is in the journal, so a release without one must wait for a clean stop.
-	c.Kill(2)
-	if !r.hasJournal {
-		c.Binary = old
-		c.Start(2)
-		code, output := c.AwaitExit(2)
-		require.Equal(t, node.ExitCorrupt, code)
-		require.Contains(t, output, "upgrade leasenode")
-		c.Binary = current
-		c.Restart(2)
-	}
-
+	c.Kill(2) // the release must read the journal that a crash leaves
 	c.Binary = old
 	c.Restart(2)
 	c.Restart(1)
