@@ -135,7 +135,7 @@ func watchEvents(t testing.TB, m *machine, filter query.KeyFilter, after uint64)
 
 // readTo reads all events up to index.
 func (r *eventReader) readTo(index uint64) error {
-	deadline := time.After(20 * time.Second)
+	deadline := time.After(polltest.Limit())
 	for {
 		batch, err := r.NextWithin(cmp.Or(r.budget, math.MaxInt))
 		// The events of one log entry are never split. If they exceed the budget, the error says how many bytes they
@@ -270,7 +270,7 @@ func applyToModel(t *rapid.T, model *eventModel, response any, log *raft.Log, ba
 
 // await waits until the event log has reached index.
 func await(t require.TestingT, m *machine, index uint64) {
-	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), polltest.Limit())
 	defer cancel()
 	require.NoError(t, m.EventLog().Await(ctx, index))
 }
@@ -399,7 +399,7 @@ func TestWatcherFailsAfterRestoreOrOverflow(t *testing.T) {
 			await(t, m, m.index)
 			require.NoError(t, ahead.readTo(m.index))
 			require.NoError(t, lose(m))
-			polltest.Eventually(t, 20*time.Second, "the event log begins at the last entry", func() bool {
+			polltest.Eventually(t, polltest.Limit(), "the event log begins at the last entry", func() bool {
 				return oldest(f.EventLog()) == m.index
 			})
 			if err := behind.readTo(m.index); !errors.Is(err, query.ErrRestored) {

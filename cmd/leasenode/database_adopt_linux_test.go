@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/porttest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/testcluster"
 )
 
@@ -61,8 +62,9 @@ func (s *notesService) contents() (files []string) {
 }
 
 func TestWrongPairingsExitWithTheRemedyAndChangeNothing(t *testing.T) {
+	testsize.Full(t, "the leases of the commands have a fixed TTL")
 	live := newNotesService(t)
-	p := live.startProxy("--ttl", "10s")
+	p := live.startProxy()
 	require.Equal(t, "200 a", p.note("a"))
 	require.Equal(t, "200 a", p.get(p.url+"/t/busy/notes?a"))
 	file := filepath.Join(t.TempDir(), "k.db")
@@ -153,6 +155,7 @@ func (s *notesService) export(file string) outcome {
 
 // The former proxy keeps running throughout. The tenant "erased" was forgotten, and then began again.
 func TestAdoptRebindsAndDeposesTheFormerProxies(t *testing.T) {
+	testsize.Full(t, "the leases of the commands have a fixed TTL")
 	for name, test := range map[string]struct {
 		change func(*notesService) *notesService
 		plan   string
@@ -185,7 +188,7 @@ func TestAdoptRebindsAndDeposesTheFormerProxies(t *testing.T) {
 			require.Equal(t, exitFailed, result.code)
 			require.Contains(t, result.stderr, "database adopt")
 
-			p := next.startProxy()
+			p := next.startProxy("--ttl", "10s")
 			require.Equal(t, "200 ab", p.note("b"))
 			require.Equal(t, "200 again", p.get(p.url+"/t/erased/notes"))
 			result = s.export(filepath.Join(t.TempDir(), "k.db"))
@@ -206,6 +209,7 @@ func TestAdoptRebindsAndDeposesTheFormerProxies(t *testing.T) {
 }
 
 func TestAdoptWarnsIfItCannotMarkTheFormerStore(t *testing.T) {
+	testsize.Full(t, "the leases of the commands have a fixed TTL")
 	s := newNotesService(t)
 	p := s.startProxy()
 	require.Equal(t, "200 a", p.note("a"))

@@ -13,11 +13,15 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
+	"github.com/leasenode/leasenode/cmd/leasenode/internal/supervisor"
+	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 // editor is a run of "database exec". Its command only says where the database is, and exits when it is told to. The
@@ -29,6 +33,7 @@ type editor struct {
 }
 
 func (s *notesService) launchExec(key, script string, flags ...string) *program {
+	testsize.Full(s.t, "the lease of exec has a fixed TTL")
 	args := []string{"database", "exec", "tenants/" + key, "--sqlite", s.store, "--endpoints", s.cluster.Endpoints()[0]}
 	return launch(s.t, append(append(args, flags...), "--", "sh", "-c", script)...)
 }
@@ -63,8 +68,9 @@ func (s *notesService) stallStore() (heal func()) {
 }
 
 func TestDatabaseCommandsUseTheTerminal(t *testing.T) {
+	testsize.Full(t, "waits for a request to time out")
 	s := newNotesService(t)
-	p := s.startProxy()
+	p := s.startProxy("--ttl", "10s")
 	require.Equal(t, "200 a", p.note("a"))
 	database := func(args ...string) *screen {
 		command := []string{binaries.Leasenode(t), "database", args[0], "--sqlite", s.store}
@@ -116,6 +122,36 @@ func TestExecStoresAllChangesOrNone(t *testing.T) {
 	require.NoFileExists(t, e.notes.database.Load().(string))
 }
 
+// This is the part of exec that runs under the lease, here under one that outlasts the test.
+func TestEditIsStoredOnlyIfItsCommandSucceeds(t *testing.T) {
+	s := newNotesService(t)
+	p := s.startProxy()
+	require.Equal(t, "200 a", p.note("a"))
+	p.terminate(t)
+	p.finish(t)
+
+	c := s.cluster.Client()
+	store, err := openStoreOf(t.Context(), s.store, "tenants/k")
+	require.NoError(t, err)
+	defer store.Close()
+	require.NoError(t, store.Bind(t.Context(), c, holder.NewClock()))
+	h, err := holder.New(c, holder.Config{TTL: time.Hour})
+	require.NoError(t, err)
+	defer h.Close()
+	edit := func(note, code string) error {
+		l, err := h.Acquire(t.Context(), "tenants/k")
+		require.NoError(t, err)
+		defer func() { require.NoError(t, l.Release(t.Context())) }()
+		a := &app{env: os.Environ(), stdout: t.Output(), stderr: t.Output()}
+		command := a.execCommand(l, []string{"sh", "-c", `"$0" note $1 && exit $2`, os.Args[0], note, code})
+		return a.editDatabase(t.Context(), store, l, execution{Command: command})
+	}
+
+	require.ErrorAs(t, edit("x", "7"), new(*supervisor.ExitError))
+	require.NoError(t, edit("b", "0"))
+	require.Equal(t, "200 ab", s.startProxy().note(""))
+}
+
 func TestExecDoesNotEvictAnother(t *testing.T) {
 	s := newNotesService(t)
 	p := s.startProxy()
@@ -133,6 +169,7 @@ func TestExecDoesNotEvictAnother(t *testing.T) {
 }
 
 func TestExecAndImportLetRequestsFinish(t *testing.T) {
+	testsize.Full(t, "the leases of the commands have a fixed TTL")
 	for name, launchCommand := range map[string]func(s *notesService, file string) *program{
 		"exec": func(s *notesService, _ string) *program { return s.launchExec("k", readDatabase()) },
 		"import": func(s *notesService, file string) *program {
@@ -169,6 +206,7 @@ func TestExecAndImportLetRequestsFinish(t *testing.T) {
 }
 
 func TestExecEvictsAnOwnerThatIsNoReplica(t *testing.T) {
+	testsize.Full(t, "waits for a renewal")
 	s := newNotesService(t)
 	p := s.startProxy()
 	require.Equal(t, "200 a", p.note("a"))
@@ -274,6 +312,7 @@ func keptFile(t *testing.T, result outcome) string {
 
 // No proxy runs when a tenant is forgotten, so its objects stay.
 func TestListAndExecKnowOnlyTheTenantsThatExist(t *testing.T) {
+	testsize.Full(t, "the leases of the commands have a fixed TTL")
 	s := newNotesService(t)
 	p := s.startProxy()
 	for _, target := range []string{"k/notes?a", "k/notes?b", "Other%20one/notes?a", "erased/notes?a"} {
@@ -307,7 +346,8 @@ func TestListAndExecKnowOnlyTheTenantsThatExist(t *testing.T) {
 	}
 
 	// Without the cluster, the list has a warning.
-	result := launch(t, "database", "list", "tenants", "--sqlite", s.store, "-o", "json", "--endpoints", "127.0.0.1:1").finish(t)
+	result := launchWith(t, withDefaultTimeout, "database", "list", "tenants", "--sqlite", s.store, "-o", "json",
+		"--endpoints", "127.0.0.1:1").finish(t)
 	require.Equal(t, exitOK, result.code)
 	require.Equal(t, 3, strings.Count(result.stdout, `{"key":"tenants/`))
 	require.Contains(t, result.stderr, "may include erased tenants")
@@ -417,7 +457,7 @@ func TestExecMakesTheLeaderLogNoWarning(t *testing.T) {
 // The owner has the only copy of its last upload.
 func TestExecLetsTheOwnerRepairTheStore(t *testing.T) {
 	s := newNotesService(t)
-	p := s.startProxy("--ttl", "10s")
+	p := s.startProxy()
 	require.Equal(t, "200 a", p.note("a"))
 	require.Equal(t, "200 ab", p.note("b"))
 	files, _ := filepath.Glob(s.store + "/tenants/*/*.ltx")

@@ -49,7 +49,7 @@ type notesProxy struct {
 }
 
 func (s *notesService) startProxy(flags ...string) *notesProxy {
-	flags = append([]string{"--sqlite", s.store, "--grace-period", "0"}, flags...)
+	flags = append([]string{"--sqlite", s.store, "--grace-period", "0", "--sqlite-timeout", "1h"}, flags...)
 	p := &notesProxy{proxied: launchProxyIn(s.t, s.cluster, s.tempDir, flags...)}
 	p.serve(p)
 	p.awaitReady()
@@ -303,6 +303,7 @@ func TestProxyLosesNothingWhenItsDiskIsFull(t *testing.T) {
 // "database import" replaces a tenant's database, and "forget" erases it. Each takes the key from the running proxy,
 // which acquires it again for the next request.
 func TestDatabaseCommandsTakeATenantFromItsOwner(t *testing.T) {
+	testsize.Full(t, "waits for a renewal")
 	s := newNotesService(t)
 	p := s.startProxy("--ttl", "5s")
 	file := filepath.Join(t.TempDir(), "k.db")
@@ -358,6 +359,7 @@ func TestDatabaseOfAFixedKeyFailsOver(t *testing.T) {
 }
 
 func TestTenantThatIsKeyedByAHeaderKeepsItsName(t *testing.T) {
+	testsize.Full(t, "the leases of the commands have a fixed TTL")
 	s := newNotesService(t)
 	p := s.startProxy("--key", "X-Tenant: {key}", "--callback", "/hook")
 	request, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, p.url+"/notes?a", nil)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/devcluster"
 	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 // advance runs "dev advance" and returns the time that it prints, in ms.
@@ -27,6 +28,7 @@ func (d *devCluster) advanceTo(t *testing.T, ms int64) int64 {
 // With a test clock, a lease expires exactly when the clock reaches its deadline, even across
 // failovers and restarts.
 func TestDevAdvance(t *testing.T) {
+	testsize.Full(t, "dev limits how long a node may take")
 	t.Parallel()
 	d := startDev(t, 3, "--test-clock")
 	var status statusJSON

@@ -12,11 +12,13 @@ import (
 
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/devcluster"
 	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 // TestDevMembers adds, removes and replaces a node of a TLS cluster. The membership survives a
 // restart.
 func TestDevMembers(t *testing.T) {
+	testsize.Full(t, "dev limits how long a node may take")
 	t.Parallel()
 	d := startDev(t, 3, "--tls")
 	files := devcluster.Plan{Dir: d.dir}.ClientTLS()

@@ -22,6 +22,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/quote"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/porttest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -31,6 +32,7 @@ import (
 // startDev runs "leasenode dev" as a real process, and d.ready is what it prints once its nodes are up.
 // launch(...).finish runs another leasenode command to its end.
 func TestDevLifecycle(t *testing.T) {
+	testsize.Full(t, "dev limits how long a node may take")
 	t.Parallel()
 	d := startDev(t, 3)
 	var r recordJSON
@@ -162,6 +164,7 @@ func TestDevNodesExitWhenDevIsKilled(t *testing.T) {
 }
 
 func TestDevFiveNodesSurviveTwoFailures(t *testing.T) {
+	testsize.Full(t, "dev limits how long a node may take")
 	t.Parallel()
 	d := startDev(t, 5)
 	for running := 4; running > 2; running-- {
@@ -177,6 +180,7 @@ func TestDevFiveNodesSurviveTwoFailures(t *testing.T) {
 }
 
 func TestDevRestartsRunningNode(t *testing.T) {
+	testsize.Full(t, "dev limits how long a node may take")
 	t.Parallel()
 	d := startDev(t, 1)
 	before := d.pidOf(t, "n1")
@@ -214,6 +218,7 @@ func TestDevShowsMetricsAddresses(t *testing.T) {
 
 // Restarting one node without a quorum fails, and suggests restarting several together.
 func TestDevRestartWithoutQuorum(t *testing.T) {
+	testsize.Full(t, "dev limits how long a node may take")
 	t.Parallel()
 	ports := porttest.Row(t, 2*devcluster.MaxNodes) // the first of these consecutive ports
 	d := &devCluster{dir: t.TempDir(), nodes: 3, api: ports}

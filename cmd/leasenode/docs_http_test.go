@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/base/portblock"
 	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 // volatile matches what varies between runs: times, IDs and the leader.
@@ -71,6 +72,7 @@ func (e httpExample) run(t *testing.T, url string) string {
 // TestHTTPExamples runs the commands in docs/reference/http-api.md in order, and compares their
 // output with the page.
 func TestHTTPExamples(t *testing.T) {
+	testsize.Full(t, "the examples have short leases")
 	t.Parallel()
 	if _, err := exec.LookPath("curl"); err != nil {
 		t.Skip("curl is not installed")

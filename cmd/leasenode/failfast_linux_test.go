@@ -46,7 +46,7 @@ func TestCommandsFailFastBeforeInit(t *testing.T) {
 	}
 
 	// lock logs the node's error, which ends with "... or for a restore if it replaces a lost cluster", and retries.
-	lock := launch(t, "lock", "k", "--endpoints", apiAddr, "--", "true")
+	lock := launchWith(t, withDefaultTimeout, "lock", "k", "--endpoints", apiAddr, "--", "true")
 	polltest.Eventually(t, waitTimeout, "lock reports the cause", func() bool {
 		return strings.Contains(lock.stderr.String(), `a lost cluster: unavailable: not applied, safe to retry; retrying`)
 	})

@@ -16,6 +16,7 @@ import (
 	"github.com/leasenode/leasenode/cmd/leasenode/internal/supervisor"
 	"github.com/leasenode/leasenode/internal/base/quote"
 	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 // TestLock runs commands under lock on a real cluster.
@@ -75,7 +76,7 @@ func (d *devCluster) lock(t *testing.T, key, script string, flags ...string) *lo
 func startLock(t *testing.T, endpoints, key, script string, flags ...string) *lockProcess {
 	t.Helper()
 	l := &lockProcess{key: key, dir: t.TempDir()}
-	args := append([]string{"lock", key, "--endpoints", endpoints}, flags...)
+	args := append([]string{"lock", key, "--endpoints", endpoints, "--ttl", "1h"}, flags...)
 	l.program = launch(t, append(args, "--", "sh", "-c", "cd "+quote.ShellWord(l.dir)+"\n"+script)...)
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -156,8 +157,8 @@ func assertExited(t *testing.T, what string, pid int) {
 
 const (
 	// forkingScript records the PIDs of its guard, of a child, of a daemon that leaves the process group, and its own.
-	forkingScript = "echo $PPID >guard; sleep 100 & echo $! >child; " +
-		"setsid sleep 100 & echo $! >daemon; echo $$ >self; wait\n"
+	forkingScript = "echo $PPID >guard; sleep 3000 & echo $! >child; " +
+		"setsid sleep 3000 & echo $! >daemon; echo $$ >self; wait\n"
 	// beats touches the file "beat" in a loop, which shows that the script runs.
 	beats = "while :; do : >beat; sleep 0.05; done\n"
 	// ignoreTermScript only prints a SIGTERM that it receives, and beats until it is killed.
@@ -230,7 +231,7 @@ func lockMutualExclusion(t *testing.T, d *devCluster) {
 
 // lockKilled checks that the command and all its processes end when lock is killed.
 func lockKilled(t *testing.T, d *devCluster) {
-	l := d.lock(t, "killed", forkingScript, "--ttl", "1h") // so that expiry cannot stop the command
+	l := d.lock(t, "killed", forkingScript)
 	pids := l.forkedPIDs(t)
 	l.signal(t, syscall.SIGKILL)
 	for name, pid := range pids {
@@ -253,6 +254,7 @@ func lockGuardKilled(t *testing.T, d *devCluster) {
 // lockStopped pauses lock with SIGSTOP, so that it cannot renew. The guard must kill the command before the next owner
 // begins.
 func lockStopped(t *testing.T, d *devCluster) {
+	testsize.Full(t, "waits for a lease to expire")
 	// The test has to wait for the lease to expire, so it wants a short TTL. Under load, a short lease can be fenced
 	// before the script starts. In that case, try again with twice the TTL.
 	var l *lockProcess
@@ -281,11 +283,12 @@ func lockStopped(t *testing.T, d *devCluster) {
 // lockLeftovers checks that lock kills what the command has left behind before it
 // releases the key.
 func lockLeftovers(t *testing.T, d *devCluster) {
+	testsize.Full(t, "waits for a tenth of the TTL")
 	l := d.lock(t, "leftovers", `
-		(trap '' TERM; sleep 100) & echo $! >child
-		setsid sh -c 'sleep 100 & echo $! >deep; wait' & echo $! >daemon
+		(trap '' TERM; sleep 3000) & echo $! >child
+		setsid sh -c 'sleep 3000 & echo $! >deep; wait' & echo $! >daemon
 		while ! test -s deep; do sleep 0.02; done
-		exit 3`)
+		exit 3`, "--ttl", "10s")
 	got := l.awaitExit(t, 3, "killed the processes that sh left running", `released "leftovers"`)
 	assert.NotContains(t, got.stderr, "killed sh")
 	for _, name := range []string{"child", "daemon", "deep"} {
@@ -295,13 +298,14 @@ func lockLeftovers(t *testing.T, d *devCluster) {
 
 // lockLeftoversFinish checks that a background process which exits soon after the command is not cut short.
 func lockLeftoversFinish(t *testing.T, d *devCluster) {
-	l := d.lock(t, "finish", `(sleep 0.3; echo the last words) &`, "--ttl", "1m")
+	l := d.lock(t, "finish", `(sleep 0.3; echo the last words) &`)
 	assert.Equal(t, "the last words\n", l.awaitExit(t, exitOK).stdout, "output")
 }
 
 // lockLost checks that a command is killed as soon as lock knows that the lease has
 // ended at the cluster.
 func lockLost(t *testing.T, d *devCluster) {
+	testsize.Full(t, "waits for a renewal")
 	l := d.lock(t, "lost", ignoreTermScript, "--owner", "me", "--ttl", "12s") // a busy machine may not renew in less
 	self := l.pid(t, "self")
 	var r recordJSON
@@ -349,6 +353,7 @@ func lockNotExecutable(t *testing.T, d *devCluster) {
 // Three commands lose the cluster: one that exits on SIGTERM, one that does not, and one whose guard is paused. Each
 // must be gone before its successor begins.
 func TestLockEndsItsCommandInAPartition(t *testing.T) {
+	testsize.Full(t, "waits for a lease to expire")
 	t.Parallel()
 	const ttl = "20s" // a command gets a tenth of it to stop, which must outlast a stall of the machine
 	lost, working := twoRoutes(t)

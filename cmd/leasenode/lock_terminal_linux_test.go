@@ -76,6 +76,7 @@ func startScreen(t *testing.T, script string, args ...string) *screen {
 	t.Helper()
 	ptmx, tty := openTerminal(t)
 	cmd := exec.Command("sh", append([]string{"-c", script, "sh"}, args...)...)
+	cmd.Env = patientEnvironment()
 	cmd.Stdin = tty
 	cmd.Stdout = tty
 	cmd.Stderr = tty
@@ -121,7 +122,7 @@ const reader = `
 // terminal after it.
 func lockTerminal(t *testing.T, d *devCluster) {
 	s := startScreen(t, `"$@"; echo code $?; read line; echo script got $line`,
-		binaries.Leasenode(t), "lock", "terminal", "--endpoints", d.endpoints(), "--", "sh", "-c", reader)
+		binaries.Leasenode(t), "lock", "terminal", "--endpoints", d.endpoints(), "--ttl", "1h", "--", "sh", "-c", reader)
 	s.enter(t, "", "reading")
 	s.enter(t, "hello\n", "command got hello")
 	s.enter(t, ctrlZ, "^Z") // no effect in a shell without job control
@@ -135,7 +136,7 @@ func lockTerminal(t *testing.T, d *devCluster) {
 // its command waits for input.
 func lockForeground(t *testing.T, d *devCluster) {
 	s := startScreen(t, `set -m; "$@" & read line; echo script got $line; fg; echo code $?`,
-		binaries.Leasenode(t), "lock", "foreground", "--endpoints", d.endpoints(), "--", "sh", "-c", reader)
+		binaries.Leasenode(t), "lock", "foreground", "--endpoints", d.endpoints(), "--ttl", "1h", "--", "sh", "-c", reader)
 	s.enter(t, "", "reading")
 	s.enter(t, "", "sh was stopped by SIGTTIN")
 	s.enter(t, "mine\n", "script got mine")
@@ -175,7 +176,7 @@ func lockSharesTerminal(t *testing.T, d *devCluster) {
 		"prompt, then stty":  `"$@" '` + prompt + paged + `stty -echo </dev/tty; ` + prompt + `}`,
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := startScreen(t, "set -m; "+line+"; read _", binaries.Leasenode(t), "lock", name, "--endpoints", d.endpoints(), "--", "sh", "-c")
+			s := startScreen(t, "set -m; "+line+"; read _", binaries.Leasenode(t), "lock", name, "--endpoints", d.endpoints(), "--ttl", "1h", "--", "sh", "-c")
 			s.enter(t, "one\n", "got one")
 			s.enter(t, "two\n", "got two")
 			s.enter(t, "", "released")
@@ -199,7 +200,7 @@ func lockInterruptsScript(t *testing.T, d *devCluster) {
 		// SCRIPT is what bash runs, and the "bash" after it only fills $0. The trap lets the outer shell survive
 		// Ctrl-C, and print the exit code of bash. If bash went on to "echo continued", that code would be 0.
 		s := startScreen(t, `trap : INT; bash -c "$@"; echo code $?`, `"$@" `+command+"; echo continued", "bash",
-			binaries.Leasenode(t), "lock", "script", "--endpoints", d.endpoints(), "--", "sh", "-c")
+			binaries.Leasenode(t), "lock", "script", "--endpoints", d.endpoints(), "--ttl", "1h", "--", "sh", "-c")
 		s.enter(t, "\n", "running")
 		s.enter(t, ctrlC, "code 130")
 		d.assertFree(t, "script")

@@ -18,6 +18,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 // "leasenode lock KEY -- COMMAND" runs a command while it holds a lease. These tests check that lock is transparent:
@@ -59,7 +60,7 @@ type wrapper []string
 func (d *devCluster) wrapper(t *testing.T, key string, flags ...string) wrapper {
 	t.Helper()
 	return slices.Concat(
-		[]string{binaries.Leasenode(t), "lock", key, "--ttl", "5m", "--timeout", "30s", "--endpoints", d.endpoints()},
+		[]string{binaries.Leasenode(t), "lock", key, "--ttl", "1h", "--endpoints", d.endpoints()},
 		flags,
 		[]string{"--"},
 	)
@@ -343,6 +344,7 @@ func hangUpWhileWaiting(t *testing.T, d *devCluster) {
 // the child, although it otherwise kills leftover processes after a tenth of the TTL, here 1.5 s. beats is an endless
 // loop.
 func lockDrains(t *testing.T, d *devCluster) {
+	testsize.Full(t, "needs a short TTL")
 	l := d.lock(t, "drains", `(trap 'sleep 2; echo drained; exit' TERM; echo ready; `+beats+`); exit`, "--ttl", "15s")
 	l.awaitOutput(t, "ready\n")
 	l.terminate(t)
@@ -353,6 +355,7 @@ func lockDrains(t *testing.T, d *devCluster) {
 
 // lockEvicted evicts the lease while the command runs. Lock must exit with the code for a lost lease.
 func lockEvicted(t *testing.T, d *devCluster) {
+	testsize.Full(t, "waits for a renewal")
 	l := d.lock(t, "evicted", `echo $$ >self; exec sleep 600`, "--ttl", "12s")
 	l.pid(t, "self")
 	assert.Equal(t, exitOK, d.client(t, "evict", "evicted", "--epoch", "1").code, "evict")

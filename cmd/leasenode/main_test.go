@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"flag"
 	"io"
 	"os"
 	"strings"
@@ -13,6 +14,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/proctest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
@@ -28,6 +30,8 @@ var binaries proctest.Binaries
 
 func TestMain(m *testing.M) {
 	runHelper(os.Args[1:])
+	flag.Parse()
+	waitTimeout = polltest.Limit()
 	proctest.DefaultSignals()
 	goleak.VerifyTestMain(m, goleak.Cleanup(func(code int) {
 		_ = binaries.Remove()

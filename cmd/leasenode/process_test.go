@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -24,8 +25,8 @@ import (
 
 // This file has the helpers for tests that run the real leasenode binary.
 
-// waitTimeout limits how long real processes may take, on a busy machine.
-const waitTimeout = 90 * time.Second
+// waitTimeout limits how long real processes may take. TestMain sets it.
+var waitTimeout time.Duration
 
 // program is a running leasenode.
 type program struct {
@@ -46,9 +47,7 @@ func launchWith(t *testing.T, change func(*exec.Cmd), args ...string) *program {
 	p := &program{cmd: exec.Command(binaries.Leasenode(t), args...), ended: make(chan struct{})}
 	p.cmd.Stdout = &p.stdout
 	p.cmd.Stderr = &p.stderr
-	// A client repeats a slow request at a second node, which is called hedging. That would change the output,
-	// with a second renewal in the history or a key that is "already free", so delay it.
-	p.cmd.Env = append(os.Environ(), "LEASENODE_HEDGE_DELAY=5s")
+	p.cmd.Env = patientEnvironment()
 	p.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // as a shell starts it
 	change(p.cmd)
 	require.NoError(t, p.cmd.Start())
@@ -64,6 +63,17 @@ func launchWith(t *testing.T, change func(*exec.Cmd), args ...string) *program {
 		}
 	})
 	return p
+}
+
+// patientEnvironment keeps a command from timing out. It also keeps it from repeating a slow request at a second node,
+// which would change the output, with a second renewal in the history or a key that is "already free".
+func patientEnvironment() []string {
+	return append(os.Environ(), "LEASENODE_HEDGE_DELAY="+waitTimeout.String(), "LEASENODE_TIMEOUT="+waitTimeout.String())
+}
+
+// withDefaultTimeout is for a command that must report a cluster as down. With a timeout, it would wait for one.
+func withDefaultTimeout(cmd *exec.Cmd) {
+	cmd.Env = slices.DeleteFunc(cmd.Env, func(pair string) bool { return strings.HasPrefix(pair, "LEASENODE_TIMEOUT=") })
 }
 
 // finish waits until the process has ended, and returns its outcome.
@@ -150,7 +160,7 @@ func (d *devCluster) client(t *testing.T, args ...string) outcome {
 	if args[0] != "dev" { // which finds its cluster by --data-dir
 		args = append(args, "--endpoints", d.endpoints())
 	}
-	return launch(t, append(args, "--timeout", "30s", "-o", "json")...).finish(t)
+	return launch(t, append(args, "-o", "json")...).finish(t)
 }
 
 // runJSON runs a client command that has to succeed, and decodes its output. A status

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/testcluster"
 )
 
@@ -39,13 +40,17 @@ func TestLeaderCommandEndsBeforeItsSuccessorStarts(t *testing.T) {
 		"partition":    func(v victim) { v.route.Close() },
 	} {
 		t.Run(name, func(t *testing.T) {
+			flags := []string{"--drain-timeout", "1s"}
+			if name != "shutdown" {
+				testsize.Full(t, "waits for a timeout")
+				flags = append(flags, "--ttl", "4s")
+			}
 			t.Parallel()
 			leaderRoute, standbyRoute := twoRoutes(t)
-			flags := []string{"--ttl", "4s", "--drain-timeout", "1s", "--hang-timeout", "1h"}
 			if name == "hang" {
 				flags = append(flags, "--hang-timeout", "4s")
 			}
-			leader := startLeaderProxy(t, leaderRoute, `trap "" TERM; setsid sleep 1000 & echo $$ $!; exec $RELAY`, flags...)
+			leader := startLeaderProxy(t, leaderRoute, `trap "" TERM; setsid sleep 3000 & echo $$ $!; exec $RELAY`, flags...)
 			leader.awaitResponse("200 main1")
 			command, daemon := leader.pids()
 			reportSurvivor := fmt.Sprintf(`kill -0 %d 2>/dev/null && echo survivor; echo epoch $LEASENODE_EPOCH; `, daemon)
@@ -90,6 +95,7 @@ func TestLeaderCommandRestartsWithoutLeakingDescriptors(t *testing.T) {
 
 // Many servers take a second SIGTERM for an order to quit without saving.
 func TestLeaderCommandGetsOneSIGTERMAtAnEviction(t *testing.T) {
+	testsize.Full(t, "waits for a renewal")
 	t.Parallel()
 	const script = `(trap "" TERM; exec $RELAY) & trap "echo term" TERM; echo start; while :; do wait; done`
 	p := startLeaderProxy(t, testcluster.New(t, 1), script, "--ttl", "4s")
@@ -112,9 +118,10 @@ func TestLeaderCommandGetsOnlyTheDatabaseOfItsGrant(t *testing.T) {
 }
 
 func TestLeaderSendsNothingToAnotherProcessOnItsPort(t *testing.T) {
+	testsize.Full(t, "needs a short TTL")
 	t.Parallel()
 	cluster := testcluster.New(t, 1)
-	p := launchProxy(t, cluster, "--ttl", "2s", fixedKeyFlag, "--", "sh", "-c", "echo started; exec sleep 1000")
+	p := launchProxy(t, cluster, "--ttl", "2s", fixedKeyFlag, "--", "sh", "-c", "echo started; exec sleep 3000")
 	p.await("the command runs", func() bool { return p.stdout.String() != "" })
 	p.listen()
 	for _, hint := range []string{"is not one of its processes", "port is taken"} {

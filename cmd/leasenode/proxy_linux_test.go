@@ -25,6 +25,7 @@ import (
 	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/porttest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/testcluster"
 )
@@ -100,7 +101,8 @@ func launchProxyIn(t *testing.T, cluster clusterAccess, tempDir string, flags ..
 	}
 	p.program = launchWith(t, setEnv, append([]string{
 		"proxy", "--endpoints", strings.Join(cluster.Endpoints(), ","), "--health", "/health", "--service", "tenants",
-		"--listen", listenAddr, "--metrics-addr", metricsAddr, "--upstream", upstreamAddr, "--shutdown-delay", "0", "--ttl", "10s",
+		"--listen", listenAddr, "--metrics-addr", metricsAddr, "--upstream", upstreamAddr, "--shutdown-delay", "0",
+		"--ttl", "1h", "--hang-timeout", "1h", "--client-timeout", "1h",
 	}, flags...)...)
 	p.await("the proxy runs", func() bool { return p.get(p.metrics+"/livez") == "200 ok\n" })
 	if !slices.Contains(flags, fixedKeyFlag) { // a standby is ready without its application
@@ -122,7 +124,7 @@ func supervised(flags ...string) []string {
 	return append(flags, "--", "sh", "-c", supervisedScript)
 }
 
-const supervisedScript = "setsid sleep 1000 & echo $$ $!; wait"
+const supervisedScript = "setsid sleep 3000 & echo $$ $!; wait"
 
 func (p *proxied) pids() (command, daemon int) {
 	p.await("the command runs", func() bool {
@@ -234,7 +236,7 @@ func TestProxyForwardsOverTLSAndTakesOverAtExit(t *testing.T) {
 	ca, _ := certs.Paths(dir, "ca")
 	flags := []string{
 		"--ttl", "1h", "--callback", "/hook", "--listen-tls-cert", cert, "--listen-tls-key", key, "--listen-tls-ca", ca,
-		"--", "sh", "-c", "setsid sleep 1000 & echo $$ $!; exec $RELAY",
+		"--", "sh", "-c", "setsid sleep 3000 & echo $$ $!; exec $RELAY",
 	}
 
 	// A proxy must refuse to run if its certificate does not cover the address that it advertises.
@@ -298,13 +300,13 @@ func TestProxyForwardsOverTLSAndTakesOverAtExit(t *testing.T) {
 // closed port proves that it has finished saving, so the lease must expire instead of being released.
 func TestProxyReleasesNothingForAServerOutsideItsCommand(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, testcluster.New(t, 1), supervised("--ttl", "4s")...)
+	p := startProxy(t, testcluster.New(t, 1), supervised()...)
 	command, _ := p.pids()
 	require.Equal(t, "200 k1", p.get(p.url+"/t/k/get"))
 	require.NoError(t, p.server.Close())
 	require.NoError(t, syscall.Kill(command, syscall.SIGKILL))
-	require.False(t, p.awaitFree("k"), "the lease must expire")
-	require.Contains(t, p.stderr.String(), "cannot tell when the application exits")
+	require.Contains(t, p.finish(t).stderr, "cannot tell when the application exits")
+	require.Positive(t, p.lease("k").Remaining, "the lease must be left to expire")
 }
 
 // The command leaves its server behind, in another session and ignoring SIGTERM. The proxy must kill that daemon before
@@ -312,8 +314,8 @@ func TestProxyReleasesNothingForAServerOutsideItsCommand(t *testing.T) {
 func TestProxyReleasesOnlyItsOwnKeysAfterItsLastProcess(t *testing.T) {
 	t.Parallel()
 	cluster := testcluster.New(t, 1)
-	const script = `trap 'exit 7' USR1; (setsid sh -c 'trap "" TERM; $RELAY; exec sleep 1000' & echo $$ $!)
-		sleep 1000 & wait`
+	const script = `trap 'exit 7' USR1; (setsid sh -c 'trap "" TERM; $RELAY; exec sleep 3000' & echo $$ $!)
+		sleep 3000 & wait`
 	p := startProxy(t, cluster, "--ttl", "1h", "--", "sh", "-c", script)
 	command, daemon := p.pids()
 	require.Equal(t, "200 k1", p.get(p.url+"/t/k/get"))
@@ -331,7 +333,7 @@ func TestProxyReleasesOnlyItsOwnKeysAfterItsLastProcess(t *testing.T) {
 // namespace adopts the server, which keeps running out of the proxy's reach.
 func TestProxyReleasesNothingForAServerThatOutlivesItsCommand(t *testing.T) {
 	t.Parallel()
-	sandbox := exec.CommandContext(t.Context(), "sleep", "1000")
+	sandbox := exec.CommandContext(t.Context(), "sleep", "3000")
 	sandbox.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID}
 	if err := sandbox.Start(); err != nil {
 		t.Skipf("cannot create a PID namespace: %v", err)
@@ -361,10 +363,10 @@ func TestProxyDoesNotAwaitAnExitThatItCannotSee(t *testing.T) {
 
 // After each fault, even the command's daemon must die. The test's server survives, so the key must be left to expire.
 func TestProxyKillsTheApplication(t *testing.T) {
+	testsize.Full(t, "waits for a lease to expire")
 	t.Parallel()
 	for name, fault := range map[string]func(*proxied){
 		"hung":         func(p *proxied) { p.status.Store("health", hang) },
-		"proxy killed": func(p *proxied) { p.signal(p.t, syscall.SIGKILL) },
 		"proxy paused": func(p *proxied) { p.signal(p.t, syscall.SIGSTOP) },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -377,6 +379,17 @@ func TestProxyKillsTheApplication(t *testing.T) {
 			require.False(t, p.awaitFree("k"), "the upstream is still being served")
 		})
 	}
+}
+
+func TestKilledProxyTakesItsApplicationWithIt(t *testing.T) {
+	t.Parallel()
+	p := startProxy(t, testcluster.New(t, 1), supervised()...)
+	_, daemon := p.pids()
+	require.Equal(t, "200 k1", p.get(p.url+"/t/k/get"))
+	p.signal(t, syscall.SIGKILL)
+	p.await("the daemon is killed", func() bool { return syscall.Kill(daemon, 0) != nil })
+	p.finish(t)
+	require.Positive(t, p.lease("k").Remaining, "the upstream is still being served")
 }
 
 func TestProxyReportsAShutdownThatASecondSignalAbandons(t *testing.T) {
@@ -410,6 +423,7 @@ func TestProxyReleasesAKeyOnlyAfterItsStopCallback(t *testing.T) {
 // The proxy is paused during a request, until its lease has expired. The application's late response must become a
 // 502, and the same application then serves the next epoch.
 func TestProxyWithholdsAResponseAfterAPauseAndKeepsItsApplication(t *testing.T) {
+	testsize.Full(t, "waits for a lease to expire")
 	t.Parallel()
 	p := startProxy(t, testcluster.New(t, 1), supervised("--ttl", "4s", "--callback", "/hook")...)
 	response := make(chan string, 1)
@@ -426,11 +440,12 @@ func TestProxyWithholdsAResponseAfterAPauseAndKeepsItsApplication(t *testing.T) 
 
 // The owner of k loses the cluster. Its application must have got the stop callback when its successor's gets the start.
 func TestProxyStopsAKeyInAPartitionBeforeItsSuccessorStarts(t *testing.T) {
+	testsize.Full(t, "waits for a lease to expire")
 	t.Parallel()
 	lost, working := twoRoutes(t)
-	owner := startProxy(t, lost, "--callback", "/hook")
+	owner := startProxy(t, lost, "--ttl", "10s", "--callback", "/hook")
 	require.Equal(t, "200 k1", owner.get(owner.url+"/t/k/get"))
-	next := launchProxy(t, working, "--callback", "/hook")
+	next := launchProxy(t, working, "--ttl", "10s", "--callback", "/hook")
 	next.serve(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Leasenode-Event") == "start" {
 			fmt.Fprint(&next.seen, owner.seen.String())
@@ -449,6 +464,7 @@ func TestProxyStopsAKeyInAPartitionBeforeItsSuccessorStarts(t *testing.T) {
 // Without a command, the proxy cannot kill an application that hangs, or see one exit. It must let the key expire, and
 // acquire it again when the application is healthy.
 func TestProxyWithoutACommandLetsKeysExpire(t *testing.T) {
+	testsize.Full(t, "waits for a lease to expire")
 	t.Parallel()
 	for name, fault := range map[string]func(*proxied){
 		"hung":      func(p *proxied) { p.status.Store("health", hang) },
@@ -487,7 +503,7 @@ func TestProxyWarnsAndWaitsWithoutACluster(t *testing.T) {
 	t.Parallel()
 	addrs := porttest.Addrs(t, 2)
 	p := launch(t, "proxy", "--endpoints", addrs[0], "--listen", addrs[1], "--service", "s", "--key", "/{key}/",
-		"--", "sleep", "1000")
+		"--", "sleep", "3000")
 	polltest.Eventually(t, waitTimeout, "the proxy warns", func() bool {
 		return strings.Contains(p.stderr.String(), "waiting for the cluster")
 	})

@@ -45,7 +45,11 @@ func TestSyncsCoverEveryFileAndName(t *testing.T) {
 	addrs := porttest.Addrs(t, 2)
 	peer, api := addrs[0], addrs[1]
 	run := func(trace string, args ...string) {
-		result := launchTraced(t, filepath.Join(traces, trace), append(args, "--endpoints", api)...).finish(t)
+		var result outcome
+		polltest.Until(waitTimeout, func() bool { // an import can lose its short lease
+			result = launchTraced(t, filepath.Join(traces, trace), append(args, "--endpoints", api)...).finish(t)
+			return result.code != exitLost && result.code != exitUnavailable
+		})
 		require.Equal(t, exitOK, result.code, result.stderr)
 	}
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 )
@@ -76,7 +77,7 @@ func firstUpdate(t *testing.T, w lease.Watcher, req lease.WatchRequest) (lease.W
 
 // timeoutContext returns a context that expires only if the test hangs.
 func timeoutContext(t *testing.T) context.Context {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), polltest.Limit())
 	t.Cleanup(cancel)
 	return ctx
 }

@@ -10,6 +10,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
 // When a proxy's pool of connections is full, it makes room by closing ("evicting") one that has no request in
@@ -82,7 +84,7 @@ func fillPool(t *testing.T, pool *Pool, addr string) {
 		t.Cleanup(func() { _ = conn.Close() })
 		conns = append(conns, conn)
 	}
-	_ = conns[0].SetDeadline(time.Now().Add(time.Minute))
+	_ = conns[0].SetDeadline(time.Now().Add(polltest.Limit()))
 	if _, err := io.ReadAll(conns[0]); err != nil {
 		t.Errorf("the oldest silent connection was not closed: %v", err)
 	}

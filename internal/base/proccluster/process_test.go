@@ -14,6 +14,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/base/parentpipe"
 	"github.com/leasenode/leasenode/internal/base/proccluster"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -60,7 +61,7 @@ func TestLastLines(t *testing.T) {
 
 func TestStopKillsAfterTimeout(t *testing.T) {
 	p := startScript(t, `trap '' TERM; echo ready; while :; do sleep 0.05; done`)
-	for deadline := time.Now().Add(time.Minute); p.Output() != "ready\n"; time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(polltest.Limit()); p.Output() != "ready\n"; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("the script is not ready: %s", p.Output())
 		}
@@ -121,7 +122,7 @@ func TestRotateLog(t *testing.T) {
 		if _, err := in.WriteString(lines); err != nil {
 			t.Fatal(err)
 		}
-		for deadline := time.Now().Add(time.Minute); p.Output() != want; time.Sleep(10 * time.Millisecond) {
+		for deadline := time.Now().Add(polltest.Limit()); p.Output() != want; time.Sleep(10 * time.Millisecond) {
 			if time.Now().After(deadline) {
 				t.Fatalf("the log has %q, want %q", p.Output(), want)
 			}

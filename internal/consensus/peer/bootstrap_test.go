@@ -63,7 +63,7 @@ func timeoutContext(t *testing.T, d time.Duration) context.Context {
 
 func (ps *testPeers) mustBootstrap(nodes ...*testPeer) {
 	ps.t.Helper()
-	members, errs := ps.bootstrap(timeoutContext(ps.t, time.Minute), nodes...)
+	members, errs := ps.bootstrap(timeoutContext(ps.t, polltest.Limit()), nodes...)
 	for i := range nodes {
 		if errs[i] != nil || members[i].ClusterID() != members[0].ClusterID() {
 			ps.t.Fatalf("Bootstrap(%s) = %v, %v; want the same cluster on all nodes",
@@ -83,7 +83,7 @@ func TestBootstrapFormsOneCluster(t *testing.T) {
 				p.identity.ID, reopened, err)
 		}
 		for id := range ps.addrs {
-			conn, err := p.port.Dial(timeoutContext(t, 10*time.Second), id, peer.PurposeCall)
+			conn, err := p.port.Dial(timeoutContext(t, polltest.Limit()), id, peer.PurposeCall)
 			if id == p.identity.ID {
 				continue
 			}
@@ -117,7 +117,7 @@ func TestWipedNodesCannotBootstrapASecondCluster(t *testing.T) {
 	all[0].close()
 	all[1].close()
 	wiped := []*testPeer{ps.open("n1", memdir.New(t)), ps.open("n2", memdir.New(t))}
-	_, errs := ps.bootstrap(timeoutContext(t, time.Minute), wiped...)
+	_, errs := ps.bootstrap(timeoutContext(t, polltest.Limit()), wiped...)
 	for i, err := range errs {
 		if err == nil || !strings.Contains(err.Error(), "another data directory") || !strings.Contains(err.Error(), "quorum loss") {
 			t.Errorf("Bootstrap(wiped %s) = %v, want an error about another data directory, and the need for a quorum", wiped[i].identity.ID, err)
@@ -228,7 +228,7 @@ func (ps *testPeers) startInitialMember(id, dir string, settings fsm.Settings) *
 
 func (f *initialMember) awaitLog(t *testing.T, text string) {
 	t.Helper()
-	polltest.Eventually(t, time.Minute, f.identity.ID+" logs "+text, func() bool {
+	polltest.Eventually(t, polltest.Limit(), f.identity.ID+" logs "+text, func() bool {
 		return strings.Contains(f.log.String(), text)
 	})
 }
@@ -270,7 +270,7 @@ func TestBootstrapRejectsMemberListMismatch(t *testing.T) {
 					}
 				})
 			}
-			polltest.Eventually(t, time.Minute, "a warning", func() bool {
+			polltest.Eventually(t, polltest.Limit(), "a warning", func() bool {
 				return strings.Contains(log.String()+otherLog.String(), "[WARN]")
 			})
 			<-timeoutContext(t, 2*time.Second).Done() // time for redundant dials and warnings
@@ -295,7 +295,7 @@ func TestBootstrapReportsDialErrors(t *testing.T) {
 	ps.log = &logtest.Buffer{}
 	ps.open("n2", memdir.New(t))
 	const cause = "certificate signed by unknown authority"
-	polltest.Eventually(t, time.Minute, "init reports the cause", func() bool {
+	polltest.Eventually(t, polltest.Limit(), "init reports the cause", func() bool {
 		_, err := n1.port.Init(t.Context(), lease.InitRequest{})
 		return errors.Is(err, lease.ErrUnavailable) && strings.Contains(err.Error(), cause)
 	})

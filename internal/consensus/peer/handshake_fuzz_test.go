@@ -13,6 +13,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
 // FuzzHandshake sends arbitrary handshakes to the peer port of n1, whose cluster also has the member n2. The port must
@@ -29,6 +31,7 @@ func FuzzHandshake(f *testing.F) {
 	port := OpenPort(PortConfig{
 		Identity: identity,
 		Listener: listener,
+		Timeout:  polltest.Limit(),
 		Logger:   hclog.NewNullLogger(),
 		Dial:     func(context.Context, string) (net.Conn, error) { return nil, errors.New("unreachable") },
 	})
@@ -88,7 +91,7 @@ func FuzzHandshake(f *testing.F) {
 		client, server := net.Pipe()
 		defer client.Close()
 		go func() {
-			_ = client.SetDeadline(time.Now().Add(10 * time.Second))
+			_ = client.SetDeadline(time.Now().Add(polltest.Limit()))
 			_, _ = client.Write(frame)
 			_, _ = io.Copy(io.Discard, client)
 		}()

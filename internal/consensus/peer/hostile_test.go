@@ -23,6 +23,7 @@ import (
 	"github.com/leasenode/leasenode/internal/test/logtest"
 	"github.com/leasenode/leasenode/internal/test/memdir"
 	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 // newPeers reserves an address for each node. ps.open(id, dir) starts the peer port of a node on a data directory:
@@ -76,7 +77,7 @@ func TestTLSMismatchIsReportedOnBothSides(t *testing.T) {
 		"[WARN]  cannot connect to a peer",
 	} {
 		// A node logs after it responds.
-		polltest.Eventually(t, time.Minute, "a node logs "+warning, func() bool {
+		polltest.Eventually(t, polltest.Limit(), "a node logs "+warning, func() bool {
 			return strings.Contains(log.String(), warning)
 		})
 	}
@@ -148,7 +149,7 @@ func sendHandshake(t *testing.T, addr string, config *tls.Config, h peer.Handsha
 	if config != nil {
 		conn = tls.Client(conn, &tls.Config{Certificates: config.Certificates, InsecureSkipVerify: true})
 	}
-	_ = conn.SetDeadline(time.Now().Add(10 * time.Second))
+	_ = conn.SetDeadline(time.Now().Add(polltest.Limit()))
 	_, _ = conn.Write(append(binary.BigEndian.AppendUint32([]byte("LNP2"), uint32(len(text))), text...))
 	result, err := io.ReadAll(conn)
 	if errors.Is(err, os.ErrDeadlineExceeded) {
@@ -199,7 +200,7 @@ func TestHandshakeRejectsReplay(t *testing.T) {
 		require.NoError(t, err)
 		defer conn.Close()
 		_, _ = io.WriteString(conn, replayed)
-		_ = conn.SetReadDeadline(time.Now().Add(10 * time.Second))
+		_ = conn.SetReadDeadline(time.Now().Add(polltest.Limit()))
 		result, err := io.ReadAll(conn)
 		if errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Error("connection was not closed")
@@ -220,7 +221,9 @@ func TestHandshakeRejectsReplay(t *testing.T) {
 // TestSlowHandshakesDoNotBlockPeers opens many connections that send a partial handshake, or
 // send a large one slowly.
 func TestSlowHandshakesDoNotBlockPeers(t *testing.T) {
+	testsize.Full(t, "waits for handshakes to time out")
 	ps := newPeers(t, "n1", "n2")
+	ps.timeout = peer.DefaultTimeout
 	n1 := ps.open("n1", memdir.New(t))
 	n2 := ps.open("n2", memdir.New(t))
 	ps.mustBootstrap(n1, n2)
@@ -250,7 +253,7 @@ func TestSlowHandshakesDoNotBlockPeers(t *testing.T) {
 	}
 	defer conn.Close()
 	for _, c := range slow { // these time out, but the peer's connection does not
-		_ = c.SetReadDeadline(time.Now().Add(20 * time.Second))
+		_ = c.SetReadDeadline(time.Now().Add(polltest.Limit()))
 		if _, err := io.ReadAll(c); errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Fatal("incomplete handshake did not time out")
 		}

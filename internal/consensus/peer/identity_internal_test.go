@@ -6,7 +6,6 @@ import (
 	"runtime"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -77,7 +76,7 @@ func TestIdentityKeepsNewerValues(t *testing.T) {
 	identity.writing.Lock()
 	done := make(chan error, 1)
 	go func() { done <- identity.update(Membership{Index: 2}) }()
-	polltest.Eventually(t, time.Minute, "the update waits", func() bool {
+	polltest.Eventually(t, polltest.Limit(), "the update waits", func() bool {
 		stacks := make([]byte, 1<<20)
 		return strings.Contains(string(stacks[:runtime.Stack(stacks, true)]), "(*Identity).change(")
 	})

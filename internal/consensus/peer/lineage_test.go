@@ -5,12 +5,12 @@ import (
 	"os"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/consensus/peer"
 	"github.com/leasenode/leasenode/internal/test/memdir"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
 // A node that runs on an outdated copy of its data directory could vote twice, so its peers must reject it. They notice
@@ -30,7 +30,7 @@ func TestStaleCopyIsRejectedAfterRestarts(t *testing.T) {
 	connect := func(dir string) error {
 		n2 := ps.open("n2", dir)
 		defer n2.close()
-		conn, err := n2.port.Dial(timeoutContext(t, 10*time.Second), "n1", peer.PurposeRaft)
+		conn, err := n2.port.Dial(timeoutContext(t, polltest.Limit()), "n1", peer.PurposeRaft)
 		if err == nil {
 			err = conn.Close()
 		}

@@ -48,11 +48,13 @@ type testPeers struct {
 	dial func(ctx context.Context, addr string) (net.Conn, error)
 	// security has the TLS settings of the ports, by node ID. A node without an entry uses no TLS.
 	security map[string]*peer.Security
+	// timeout limits a handshake. By default, not even a slow machine reaches it.
+	timeout time.Duration
 }
 
 func newPeers(t *testing.T, ids ...string) *testPeers {
 	t.Helper()
-	ps := &testPeers{t: t, addrs: map[string]string{}}
+	ps := &testPeers{t: t, addrs: map[string]string{}, timeout: polltest.Limit()}
 	addrs := porttest.Addrs(t, len(ids)) // reserved, so that a node can listen there again
 	for i, id := range ids {
 		ps.addrs[id] = addrs[i]
@@ -93,7 +95,8 @@ func (ps *testPeers) openAt(id, listenAddr, dir string) *testPeer {
 			addr, ok := ps.addrs[id]
 			return addr, ok
 		},
-		Logger: hclog.New(&hclog.LoggerOptions{Output: cmp.Or(ps.log, io.Discard)}),
+		Logger:  hclog.New(&hclog.LoggerOptions{Output: cmp.Or(ps.log, io.Discard)}),
+		Timeout: ps.timeout,
 	})
 	p := &testPeer{dir: dir, identity: identity, port: port, addr: listenAddr}
 	ps.t.Cleanup(p.close)
@@ -107,7 +110,7 @@ func (p *testPeer) close() { _ = p.port.Close() }
 
 // dialRaft opens a raft connection to the node id.
 func (p *testPeer) dialRaft(t *testing.T, id string) (net.Conn, error) {
-	return p.port.Dial(timeoutContext(t, 10*time.Second), id, peer.PurposeRaft)
+	return p.port.Dial(timeoutContext(t, polltest.Limit()), id, peer.PurposeRaft)
 }
 
 // An impostor takes the address of n3, with an identity that is wrong in one respect: its incarnation, its cluster, or
@@ -142,7 +145,7 @@ func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
 	}
 
 	// Make sure that n1 has seen the start count of the real n3, and then free its address.
-	firstConn, err := all[0].port.Dial(timeoutContext(t, 10*time.Second), "n3", peer.PurposeCall)
+	firstConn, err := all[0].port.Dial(timeoutContext(t, polltest.Limit()), "n3", peer.PurposeCall)
 	require.NoError(t, err)
 	_ = firstConn.Close()
 	all[2].close()
@@ -152,6 +155,7 @@ func TestUnknownMembersAreRejectedInBothDirections(t *testing.T) {
 		var dialer net.Dialer
 		nonMember.port = peer.OpenPort(peer.PortConfig{
 			Identity: nonMember.identity, Listener: listen(t, ps.addrs["n3"]), Logger: hclog.NewNullLogger(),
+			Timeout: ps.timeout,
 			Dial: func(ctx context.Context, addr string) (net.Conn, error) {
 				ps.dials.Add(1)
 				return dialer.DialContext(ctx, "tcp", addr)
@@ -192,13 +196,13 @@ func TestPortSurvivesNoise(t *testing.T) {
 		conn, err := net.Dial("tcp", n1.addr)
 		require.NoError(t, err)
 		_, _ = conn.Write([]byte(noise))
-		_ = conn.SetReadDeadline(time.Now().Add(10 * time.Second))
+		_ = conn.SetReadDeadline(time.Now().Add(polltest.Limit()))
 		if _, err := io.ReadAll(conn); errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("the connection was not closed after %q", noise)
 		}
 		_ = conn.Close()
 	}
-	conn, err := n2.port.Dial(timeoutContext(t, 10*time.Second), "n1", peer.PurposeCall)
+	conn, err := n2.port.Dial(timeoutContext(t, polltest.Limit()), "n1", peer.PurposeCall)
 	if err != nil {
 		t.Fatalf("Dial() after invalid input = %v, want nil", err)
 	}
@@ -286,7 +290,7 @@ func TestNodeWithoutEntriesLearnsOfItsRemoval(t *testing.T) {
 	m.Index = m.Index + 1
 	m.Members = m.Members[:1]
 	require.NoError(t, errors.Join(err, n1.port.SetMembership(m)))
-	polltest.Eventually(t, time.Minute, "n2 knows that it was removed", func() bool {
+	polltest.Eventually(t, polltest.Limit(), "n2 knows that it was removed", func() bool {
 		return n2.identity.Usable() != nil
 	})
 }

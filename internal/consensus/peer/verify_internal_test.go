@@ -21,6 +21,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/base/certs"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
 // These tests cover what a node concludes from a peer's handshake. Above all, it must detect a "rollback": a node that
@@ -70,7 +71,7 @@ func (p *Port) dialByPipe(ports map[string]*Port) {
 		p.wg.Go(func() { _, _ = ports[addr].respond(remote) })
 		return local, nil
 	}
-	p.cfg.Timeout = time.Minute
+	p.cfg.Timeout = polltest.Limit()
 }
 
 // claimLaterStart returns a value for Handshake.LastStarts by which the sender claims to have seen the given start of

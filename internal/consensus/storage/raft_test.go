@@ -5,6 +5,7 @@ import (
 	"io"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -122,7 +123,7 @@ func stopPeers(t *testing.T, peers []*peer) {
 func apply(t *testing.T, peers []*peer, n int) {
 	t.Helper()
 	for done := 0; done < n; {
-		polltest.Eventually(t, time.Minute, "a leader", func() bool {
+		polltest.Eventually(t, polltest.Limit(), "a leader", func() bool {
 			for _, p := range peers {
 				if p != nil && p.State() == raft.Leader {
 					if err := p.Raft.Apply([]byte("one more"), time.Second).Error(); err == nil {
@@ -139,34 +140,36 @@ func apply(t *testing.T, peers []*peer, n int) {
 // A follower that lags behind the start of the leader's log receives a snapshot, and then
 // entries that leave a gap after its own log.
 func TestRaftContinuesAfterASnapshot(t *testing.T) {
-	dirs := []string{memdir.New(t), memdir.New(t), memdir.New(t)}
-	peers := startPeers(t, dirs)
-	apply(t, peers, 10)
-	stopPeers(t, peers)
-
-	// The third node stays down, while the others apply 50 more entries and truncate their logs.
-	peers = startPeers(t, []string{dirs[0], dirs[1], ""})
-	apply(t, peers, 50)
-	for _, p := range peers[:2] {
-		polltest.Eventually(t, time.Minute, "all entries are applied", func() bool { return p.value() >= 60 })
-		require.NoError(t, p.Raft.Snapshot().Error())
-		if first, err := p.stores.Logs.FirstIndex(); first < 40 || err != nil {
-			t.Fatalf("FirstIndex() = %d, %v; want at least 40", first, err)
-		}
-	}
-	apply(t, peers, 10)
-	stopPeers(t, peers)
-
-	for range 2 { // the second time from the stored state
-		peers = startPeers(t, dirs)
+	synctest.Test(t, func(t *testing.T) {
+		dirs := []string{memdir.New(t), memdir.New(t), memdir.New(t)}
+		peers := startPeers(t, dirs)
 		apply(t, peers, 10)
-		polltest.Eventually(t, time.Minute, "the counters converge", func() bool {
-			n := peers[0].value()
-			return n >= 80 && peers[1].value() == n && peers[2].value() == n
-		})
-		if first, err := peers[2].stores.Logs.FirstIndex(); first < 40 || err != nil {
-			t.Errorf("FirstIndex() = %d, %v; want at least 40", first, err)
-		}
 		stopPeers(t, peers)
-	}
+
+		// The third node stays down, while the others apply 50 more entries and truncate their logs.
+		peers = startPeers(t, []string{dirs[0], dirs[1], ""})
+		apply(t, peers, 50)
+		for _, p := range peers[:2] {
+			polltest.Eventually(t, polltest.Limit(), "all entries are applied", func() bool { return p.value() >= 60 })
+			require.NoError(t, p.Raft.Snapshot().Error())
+			if first, err := p.stores.Logs.FirstIndex(); first < 40 || err != nil {
+				t.Fatalf("FirstIndex() = %d, %v; want at least 40", first, err)
+			}
+		}
+		apply(t, peers, 10)
+		stopPeers(t, peers)
+
+		for range 2 { // the second time from the stored state
+			peers = startPeers(t, dirs)
+			apply(t, peers, 10)
+			polltest.Eventually(t, polltest.Limit(), "the counters converge", func() bool {
+				n := peers[0].value()
+				return n >= 80 && peers[1].value() == n && peers[2].value() == n
+			})
+			if first, err := peers[2].stores.Logs.FirstIndex(); first < 40 || err != nil {
+				t.Errorf("FirstIndex() = %d, %v; want at least 40", first, err)
+			}
+			stopPeers(t, peers)
+		}
+	})
 }

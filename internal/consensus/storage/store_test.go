@@ -5,7 +5,6 @@ import (
 	"math"
 	"runtime"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -84,7 +83,7 @@ func TestMetadataKeepsChangesOfConcurrentWriters(t *testing.T) {
 					assert.Zero(t, readVote(t, s), "a term or vote is visible before it is durable")
 					assert.NoError(t, compareLog(s.Logs, entries(1, 10, 1)), "a change is visible before it is durable")
 					go func() { done <- second(s) }()
-					polltest.Eventually(t, time.Minute, "the second writer ends or waits", func() bool {
+					polltest.Eventually(t, polltest.Limit(), "the second writer ends or waits", func() bool {
 						return len(done) > 0 || waitsForMutex()
 					})
 				}

@@ -5,7 +5,6 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-	"time"
 
 	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/assert"
@@ -82,7 +81,7 @@ func TestRealDiskFillsAndRecovers(t *testing.T) {
 	filler := filepath.Join(dir, "filler") // is deleted later, to make room
 	require.NoError(t, os.WriteFile(filler, make([]byte, 16<<20), 0o600))
 	s := open(t, cfg)
-	polltest.Eventually(t, time.Minute, "a ballast file", func() bool {
+	polltest.Eventually(t, polltest.Limit(), "a ballast file", func() bool {
 		_, err := os.Stat(filepath.Join(dir, storage.BallastFile))
 		return err == nil
 	})
@@ -108,7 +107,7 @@ func TestRealDiskFillsAndRecovers(t *testing.T) {
 
 	// Another file uses up the reserve too. The node must still be able to vote, but not to append.
 	release := fillDisk(t, dir)
-	polltest.Eventually(t, time.Minute, "the ballast file to be deleted", func() bool {
+	polltest.Eventually(t, polltest.Limit(), "the ballast file to be deleted", func() bool {
 		refillDisk(t, dir)
 		_, err := os.Stat(filepath.Join(dir, storage.BallastFile))
 		return err != nil
@@ -121,7 +120,7 @@ func TestRealDiskFillsAndRecovers(t *testing.T) {
 	// With free space, appends succeed again, and nothing has been lost.
 	release()
 	require.NoError(t, os.Remove(filler))
-	polltest.Eventually(t, time.Minute, "the disk to have space", func() bool { return !s.Full() })
+	polltest.Eventually(t, polltest.Limit(), "the disk to have space", func() bool { return !s.Full() })
 	require.NoError(t, s.Logs.StoreLog(entry(written+1, 1)))
 	closeStores(t, s)
 

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
@@ -198,7 +197,7 @@ func renew(ctx context.Context, conn grpc.ClientConnInterface, key string) (stri
 // eventually waits until the counts of s satisfy wanted.
 func eventually(t *testing.T, s *fakeServer, what string, wanted func(counts) bool) {
 	t.Helper()
-	if !polltest.Until(20*time.Second, func() bool { return wanted(s.counts()) }) {
+	if !polltest.Until(polltest.Limit(), func() bool { return wanted(s.counts()) }) {
 		t.Fatalf("%s: timed out with %+v", what, s.counts())
 	}
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/state/eventlog"
 	"github.com/leasenode/leasenode/internal/state/query"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -37,7 +38,7 @@ func TestWatcherReadsSmallEntryInOneBatch(t *testing.T) {
 		require.NoError(t, err)
 		readers.Go(func() {
 			defer w.Close()
-			deadline := time.After(time.Minute)
+			deadline := time.After(polltest.Limit())
 			for {
 				batch, err := w.NextWithin(math.MaxInt)
 				switch {

@@ -9,6 +9,8 @@ import (
 	"github.com/hashicorp/raft"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
 // tcpTransport returns raft's TCP transport, on loopback.
@@ -47,7 +49,7 @@ func TestHeartbeatsTakeNoFastPath(t *testing.T) {
 		rpc.Respond(&raft.AppendEntriesResponse{Term: 3}, nil)
 	case <-fast:
 		t.Error("the heartbeat took the fast path")
-	case <-time.After(time.Minute):
+	case <-time.After(polltest.Limit()):
 		t.Error("the heartbeat did not arrive")
 	}
 	assert.NoError(t, <-responded)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/base/proccluster"
+	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -51,7 +52,7 @@ func (c *fakeClient) Close() error { return nil }
 func configWith(statuses ...client.Status) Config {
 	return Config{
 		Plan:         Plan{initialized: true},
-		StartTimeout: time.Minute,
+		StartTimeout: polltest.Limit(),
 		Dial:         func([]string) (Client, error) { return &fakeClient{statuses}, nil },
 		Print:        func(string, ...any) {},
 	}
@@ -187,7 +188,7 @@ func TestLogsAreBounded(t *testing.T) {
 	// Each rotation replaces the file with the suffix ".1", which changes its modification time.
 	var last time.Time
 	rotations := 0
-	for deadline := time.Now().Add(time.Minute); rotations < 3; time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(polltest.Limit()); rotations < 3; time.Sleep(time.Millisecond) {
 		if info, err := os.Stat(n.Log + ".1"); err == nil && info.ModTime() != last {
 			rotations, last = rotations+1, info.ModTime()
 		}

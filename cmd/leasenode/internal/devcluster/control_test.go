@@ -110,7 +110,7 @@ func TestAdvanceErrorNamesTheRequestedInstant(t *testing.T) {
 	defer func() { _ = server.close() }()
 	server.start()
 	var unknown *AdvanceError
-	polltest.Eventually(t, time.Minute, "an attempt reads the clock before it times out", func() bool {
+	polltest.Eventually(t, polltest.Limit(), "an attempt reads the clock before it times out", func() bool {
 		_, err := Advance(t.Context(), f.dir, time.Second, 100*time.Millisecond)
 		return errors.As(err, &unknown)
 	})

@@ -23,8 +23,6 @@ import (
 	"github.com/leasenode/leasenode/lease"
 )
 
-const waitTimeout = 10 * time.Second
-
 // TestMain stands in for "leasenode guard IN OUT GRACE -- COMMAND...", because [Command.Run] starts its own binary.
 func TestMain(m *testing.M) {
 	if tty, err := os.Open("/dev/tty"); err == nil { // a guard must not pass the developer's terminal to its command
@@ -80,7 +78,7 @@ type job struct {
 
 // startJob returns nil if the lease has run out before the job was ready.
 func startJob(t *testing.T, remaining time.Duration) *job {
-	const script = `trap '' TERM; setsid sh -c 'echo $1 $PPID $$ >"$0"; exec sleep 100' "$0" $PPID & exec sleep 100`
+	const script = `trap '' TERM; setsid sh -c 'echo $1 $PPID $$ >"$0"; exec sleep 3000' "$0" $PPID & exec sleep 3000`
 	file := filepath.Join(t.TempDir(), "pids")
 	c := Command{
 		Args:   []string{"sh", "-c", script, file},
@@ -93,7 +91,7 @@ func startJob(t *testing.T, remaining time.Duration) *job {
 		_, err := c.Run(j.lease, &Signals{})
 		j.result <- err
 	}()
-	polltest.Eventually(t, waitTimeout, "the job starts or ends", func() bool {
+	polltest.Eventually(t, polltest.Limit(), "the job starts or ends", func() bool {
 		text, _ := os.ReadFile(file)
 		_, err := fmt.Sscanf(string(text), "%d %d %d\n", &j.guard, &j.command, &j.daemon)
 		return err == nil || len(j.result) > 0
@@ -117,7 +115,7 @@ func TestRunEndsEveryProcess(t *testing.T) {
 	killGuard := func(j *job) { _ = syscall.Kill(j.guard, syscall.SIGKILL) }
 	pauseGuard := func(j *job) { _ = syscall.Kill(j.guard, syscall.SIGSTOP) }
 	pauseLock := func(j *job) {
-		j.lease.paused.Store(new(func() { assert.Eventually(t, j.isGone, waitTimeout, time.Millisecond) }))
+		j.lease.paused.Store(new(func() { assert.Eventually(t, j.isGone, polltest.Limit(), time.Millisecond) }))
 	}
 	for name, test := range map[string]struct {
 		remaining time.Duration
@@ -141,7 +139,7 @@ func TestRunEndsEveryProcess(t *testing.T) {
 			for _, event := range test.events {
 				event(j)
 			}
-			polltest.Eventually(t, waitTimeout, "Run returns", func() bool { return len(j.result) > 0 })
+			polltest.Eventually(t, polltest.Limit(), "Run returns", func() bool { return len(j.result) > 0 })
 			require.Error(t, <-j.result)
 			require.True(t, j.isGone(), "a process has outlived the run")
 		})
@@ -189,7 +187,7 @@ func TestClockOfTheGuardCountsSuspend(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fds, err := syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
 		require.NoError(t, err)
-		timeout := syscall.NsecToTimeval(int64(waitTimeout)) // in real time: a guard on Go's clock may never poll
+		timeout := syscall.NsecToTimeval(int64(polltest.Limit())) // in real time: a guard on Go's clock may never poll
 		require.NoError(t, syscall.SetsockoptTimeval(fds[0], syscall.SOL_SOCKET, syscall.SO_RCVTIMEO, &timeout))
 		out, err := syscall.Dup(fds[1])
 		require.NoError(t, err)
