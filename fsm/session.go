@@ -93,7 +93,8 @@ func decodeSession(r row) (session, error) {
 		TTL:      time.Duration(in.atMost(uint64(lease.MaxTTL), "TTL")),
 		Leases:   in.uvarint(),
 		Owner:    in.text(),
-		Identity: in.text()}
+		Identity: in.text(),
+	}
 	s.detachments.last = in.uvarint()
 	s.detachments.acknowledged = in.atMost(s.detachments.last, "acknowledged detachments")
 	s.detachments.trimmed = in.atMost(s.detachments.acknowledged, "trimmed detachments")

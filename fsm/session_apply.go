@@ -98,7 +98,8 @@ func (b *batchState) openSession(m protocol.Mutation) (protocol.Outcome, error) 
 		Owner:    m.Owner,
 		Identity: m.Identity,
 		TTL:      m.TTL,
-		Until:    b.meta.now.Add(m.TTL)}
+		Until:    b.meta.now.Add(m.TTL),
+	}
 	b.meta.sessions++
 	b.meta.longestTTL = max(b.meta.longestTTL, m.TTL)
 	err := b.createSession(s)

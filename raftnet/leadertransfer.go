@@ -148,7 +148,8 @@ func (t *leaderTransfer) requestCampaign(ctx context.Context, id raft.ServerID) 
 	request := &raft.TimeoutNowRequest{
 		ProtocolVersion: raft.ProtocolVersionMax,
 		ID:              []byte(t.cfg.ID),
-		Addr:            transport.EncodePeer(raft.ServerID(t.cfg.ID), transport.LocalAddr())}
+		Addr:            transport.EncodePeer(raft.ServerID(t.cfg.ID), transport.LocalAddr()),
+	}
 	result := make(chan error, 1)
 	err := t.requests.start(func() {
 		result <- transport.TimeoutNow(id, raft.ServerAddress(id), request, &raft.TimeoutNowResponse{})

@@ -32,32 +32,39 @@ func controls() []control {
 		{File: tenantdb + "manager.go", Old: "m.cleanupLoop(ctx)", New: ""},
 	}
 	return []control{
-		{faults: "store-slow,store-late",
-			Name: "no-gate",
-			Rule: "a response waits until its commits are stored",
+		{
+			faults: "store-slow,store-late",
+			Name:   "no-gate",
+			Rule:   "a response waits until its commits are stored",
 			Edits: []mutants.Edit{
 				{File: "proxy/output.go", Old: "err := barrier.Wait(e.ctx)", New: "_, err := barrier, error(nil)"},
-			}},
-		{faults: "store-late",
-			Name: "no-lease-check",
-			Rule: "a response leaves only if the lease is held after the upload",
+			},
+		},
+		{
+			faults: "store-late",
+			Name:   "no-lease-check",
+			Rule:   "a response leaves only if the lease is held after the upload",
 			Edits: []mutants.Edit{
 				{File: "proxy/output.go", Old: "return e.checkOwnership()", New: "return nil"},
 				// The loss of the lease also cancels e.ctx, which would stop the response even without the check.
 				{File: "proxy/output.go", Old: "barrier.Wait(e.ctx)", New: "barrier.Wait(context.Background())"},
 				// And it ends an upload that has stalled.
 				{File: tenantdb + "upload.go", Old: "d.lease.AwaitHeld(d.usable)", New: "error(nil)"},
-			}},
-		{faults: "store-late,store-late-paused",
-			Name: "no-epoch-in-names",
-			Rule: "a late upload cannot overwrite a file of another epoch",
+			},
+		},
+		{
+			faults: "store-late,store-late-paused",
+			Name:   "no-epoch-in-names",
+			Rule:   "a late upload cannot overwrite a file of another epoch",
 			Edits: append([]mutants.Edit{ // every owner acts as epoch 1
 				{File: tenantdb + "binding.go", Old: "Lease: granted}", New: "Lease: 1}"},
 				{File: tenantdb + "tenant.go", Old: "!t.store.epoch(held.Epoch()).After(l.Epoch())", New: "false"},
-			}, keepFiles...)},
-		{faults: "store-late-paused",
-			Name: "last-upload-wins",
-			Rule: "a restore ignores the late uploads of former owners",
+			}, keepFiles...),
+		},
+		{
+			faults: "store-late-paused",
+			Name:   "last-upload-wins",
+			Rule:   "a restore ignores the late uploads of former owners",
 			Edits: append([]mutants.Edit{{
 				File: tenantdb + "internal/catalog/catalog.go",
 				Old:  "Head() Version {",
@@ -69,7 +76,8 @@ func controls() []control {
 						}
 					}
 				`,
-			}}, keepFiles...)},
+			}}, keepFiles...),
+		},
 	}
 }
 
