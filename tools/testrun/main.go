@@ -43,7 +43,7 @@ func run(c config, out io.Writer) error {
 		return err
 	}
 
-	rules = slices.DeleteFunc(rules, func(r rule) bool { return r.target != c.target })
+	rules = slices.DeleteFunc(rules, func(r rule) bool { return r.target != c.target && r.target != "*" })
 	command, err := c.commandLine(rules)
 	if err != nil {
 		return err

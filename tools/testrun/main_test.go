@@ -40,6 +40,7 @@ func TestRun(t *testing.T) {
 			want:  "the reason",
 			ok:    true,
 		},
+		"every target": {rules: "* allow TestSlow/a+b the reason", args: "-short -run Slow", want: "the reason", ok: true},
 		"another target": {
 			rules: "other allow TestSlow/a+b the reason",
 			args:  "-short -run Slow",

@@ -14,14 +14,15 @@ import (
 const maxInterval = 20 * time.Millisecond
 
 // Limit returns how long a test on the real clock waits for something that must happen: half of -timeout, so that the
-// wait fails with its own message before the package does. A shorter limit would fail on a slow machine. Call it while
-// tests run, not before.
+// wait fails with its own message before the package does. A shorter limit would fail on a slow machine. Without a
+// timeout, it is an hour. Call it while tests run, not before.
 func Limit() time.Duration {
-	timeout := flag.Lookup("test.timeout").Value.(flag.Getter).Get().(time.Duration)
-	if timeout <= 0 {
-		return 24 * time.Hour
+	if f := flag.Lookup("test.timeout"); f != nil {
+		if timeout := f.Value.(flag.Getter).Get().(time.Duration); timeout > 0 {
+			return timeout / 2
+		}
 	}
-	return timeout / 2
+	return time.Hour
 }
 
 // Eventually polls until holds returns true. After timeout it fails the test, naming what
