@@ -98,6 +98,26 @@ func TestDrainOfMixedStartTimes(t *testing.T) {
 	}
 }
 
+// Every fifth key starts at once, as an empty tenant does. That must not hide the queue of the others.
+func TestDrainNoticesAQueueThatSomeKeysBypass(t *testing.T) {
+	const keys = 400
+	withFleet(t, func(f *fleet) {
+		g := &gaps{stoppedAt: map[string]time.Time{}}
+		queued := g.start(1, 30*time.Millisecond, 70*time.Millisecond)
+		var starts atomic.Int64
+		a := f.joinOwner(keys, config{Stop: g.stop, DrainTimeout: time.Minute})
+		b := f.joinOne(config{DrainTimeout: time.Minute, Start: func(ctx context.Context, l *holder.Lease, state *int) error {
+			if starts.Add(1)%5 == 0 {
+				return nil
+			}
+			return queued(ctx, l, state)
+		}})
+		f.beginDrain(a)
+		f.within(keys*50*time.Millisecond, b.owns(keys))
+		require.Less(f, g.longest, 1500*time.Millisecond)
+	})
+}
+
 // The keys wait for their requests, and must not use up the turns meanwhile.
 func TestBusyKeysHoldUpNoOtherKey(t *testing.T) {
 	withFleet(t, func(f *fleet) {

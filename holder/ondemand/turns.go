@@ -10,7 +10,7 @@ import (
 // would queue up in that state. So claims take turns, and the other keys keep serving on their owner.
 //
 // Only the application knows how many keys it can start at once, so the number of turns adapts as TCP's window does. It
-// doubles while some moves take hardly longer than the fastest, and halves while all take longer.
+// grows with each move that takes hardly longer than the fastest, and halves while all take longer.
 
 const (
 	initialTurns = 8
@@ -22,6 +22,8 @@ const (
 	// slowStreak is how many moves in a row must take longer than that. A queue delays every move, but keys that differ
 	// delay only some.
 	slowStreak = 8
+	// maxDelay makes a single move count, because a few keys, such as empty tenants, may bypass the queue.
+	maxDelay = time.Second
 	// maxTurnUntilGrant keeps a key with a long request, which is still serving, from holding up the others.
 	maxTurnUntilGrant = time.Second
 )
@@ -92,9 +94,9 @@ func (ts *turns) observe(t *turn, now time.Duration) {
 		ts.slow = 0
 	}
 	switch {
-	case ts.slow >= slowStreak:
+	case ts.slow >= slowStreak || took > ts.fastest+max(maxDelay, ts.fastest/4):
 		ts.limit = max(minTurns, ts.currentLimit()-0.5)
-	case ts.waiting.Len() > 0: // otherwise nothing shows that more turns would work
+	case ts.slow == 0 && ts.waiting.Len() > 0: // otherwise nothing shows that more turns would work
 		ts.limit = min(maxTurns, ts.currentLimit()+1)
 	}
 }
