@@ -196,7 +196,7 @@ func (t *chaosRun) dialNodes(sys system) (closeAll func(), err error) {
 }
 
 // Timeouts for a new cluster to become ready. With --broken, some nodes may never be; the checkers
-// report that.
+// report that. The same limit then applies to the waits for evidence.
 const (
 	startTimeout  = 60 * time.Second
 	brokenTimeout = 5 * time.Second

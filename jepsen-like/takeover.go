@@ -111,7 +111,9 @@ func (t *chaosRun) testService(ctx context.Context, sys system) error {
 	if err == nil {
 		injectErr := t.injectFaults(ctx, sys, s.Inject)
 		finishErr := s.Finish(ctx)
-		finishErr = t.recordIfInconclusive(ctx, finishErr)
+		if finishErr != nil {
+			finishErr = t.recordIfInconclusive(ctx, fmt.Errorf("after all faults had ended: %w", finishErr))
+		}
 		err = errors.Join(injectErr, finishErr)
 	}
 	return errors.Join(err, s.Close())

@@ -32,9 +32,9 @@ const (
 )
 
 // verdict judges the trial of a correct proxy. An error of the harness is a failure, because a replica that has
-// crashed can cause one.
+// crashed can cause one. So is a tenant that cannot be read at the end, because its data may be lost.
 func (o outcome) verdict() verdict {
-	hasError := strings.Contains(o.output, "\nerror: ")
+	hasError := strings.Contains(o.output, "\nerror: ") || strings.Contains(o.output, "after all faults had ended: ")
 	switch {
 	case o.code == exitPass:
 		return passed
@@ -165,6 +165,7 @@ func TestVerdictsOnOutcomes(t *testing.T) {
 		{exitError, undecided, inconclusive, inconclusive, inconclusive},
 		{exitError, "\nerror: h1 has exited" + undecided, failed, failed, failed},
 		{exitError, "leasenode-chaos: n1 was not ready within 1m0s of starting\n", failed, failed, failed},
+		{exitError, "after all faults had ended: the service did not serve a key in time" + undecided, failed, failed, failed},
 		{-1, "", failed, failed, failed}, // killed
 	} {
 		o := outcome{code: c.code, output: c.output}
