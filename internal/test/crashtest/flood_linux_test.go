@@ -50,7 +50,7 @@ const (
 )
 
 // victimTTL returns the TTL of the victim's leases. With 3 s, a renewal may take 1.4 s, and on two cores the slowest
-// take nearly that. So the short floods of CI, whose result must not depend on the machine's speed, allow twice as long.
+// take nearly that. So the short floods of "make test-full", which must pass on a slow machine, allow twice as long.
 func victimTTL() time.Duration {
 	if *floodTime < 10*time.Second {
 		return 6 * time.Second
