@@ -58,7 +58,7 @@ func TestPython(t *testing.T) {
 	t.Parallel()
 	args := []string{"-m", "unittest", "discover", "-v", "-s", "python/tests"}
 	if testing.Short() { // these use no real clock
-		for _, name := range []string{"EndpointList", "Budget", "SlowResponse", "Model", "Renewer", "Session", "Wait"} {
+		for _, name := range []string{"EndpointList", "Budget", "SlowResponse", "Clock", "Model", "Renewer", "Session", "Wait"} {
 			args = append(args, "-k", "."+name+"Test.")
 		}
 	}

@@ -32,7 +32,7 @@ const (
 	// scenarioTTLMs is for leases that must be renewed or fenced. It survives a stall of 5 s.
 	scenarioTTLMs = 12_000
 	// scenarioLongTTLMs outlasts a scenario, so only a release frees the key.
-	scenarioLongTTLMs = 600_000
+	scenarioLongTTLMs = 3_600_000
 	// minRestoredEpoch is below all epochs after a restore, which start at the Unix time in microseconds.
 	minRestoredEpoch = 1e15
 )
@@ -182,7 +182,7 @@ func scenarioAtLeast(t *testing.T, l language) {
 	}
 }
 
-// scenarioScheduledJob runs a job with a minimum hold time of 5 min and a TTL of 10 min. A second run must find the key
+// scenarioScheduledJob runs a job with a minimum hold time of 5 min and a TTL of an hour. A second run must find the key
 // held. After a release or a shutdown, the key must stay taken for the minimum, not for the longer TTL.
 func scenarioScheduledJob(t *testing.T, l language) {
 	const minimum = 5 * time.Minute

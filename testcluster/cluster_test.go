@@ -12,6 +12,7 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/client"
 	"github.com/leasenode/leasenode/internal/test/polltest"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/testcluster"
 )
@@ -38,6 +39,7 @@ func TestLeaseSurvivesRestarts(t *testing.T) {
 }
 
 func TestPartitionAffectsOneClient(t *testing.T) {
+	testsize.Full(t, "waits for a lease to expire")
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), polltest.Limit())
 	defer cancel()

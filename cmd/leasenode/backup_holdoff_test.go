@@ -27,7 +27,7 @@ func TestHoldOffIsShownAndEnded(t *testing.T) {
 	d.runJSON(t, &during, "status")
 	assert.True(t, during.Restoring, "restoring")
 	assert.Equal(t, time.Hour.Milliseconds(), during.HoldOffMS, "time left")
-	text := launch(t, "status", "--endpoints", d.endpoints(), "--timeout", "30s").finish(t).stdout
+	text := launch(t, "status", "--endpoints", d.endpoints()).finish(t).stdout
 	if !strings.Contains(text, "no leases are granted for another 1h") {
 		t.Errorf("status does not show the hold-off:\n%s", text)
 	}

@@ -13,13 +13,10 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
-	"github.com/leasenode/leasenode/cmd/leasenode/internal/supervisor"
-	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/internal/test/testsize"
 )
@@ -130,25 +127,12 @@ func TestEditIsStoredOnlyIfItsCommandSucceeds(t *testing.T) {
 	p.terminate(t)
 	p.finish(t)
 
-	c := s.cluster.Client()
-	store, err := openStoreOf(t.Context(), s.store, "tenants/k")
-	require.NoError(t, err)
-	defer store.Close()
-	require.NoError(t, store.Bind(t.Context(), c, holder.NewClock()))
-	h, err := holder.New(c, holder.Config{TTL: time.Hour})
-	require.NoError(t, err)
-	defer h.Close()
-	edit := func(note, code string) error {
-		l, err := h.Acquire(t.Context(), "tenants/k")
-		require.NoError(t, err)
-		defer func() { require.NoError(t, l.Release(t.Context())) }()
-		a := &app{env: os.Environ(), stdout: t.Output(), stderr: t.Output()}
-		command := a.execCommand(l, []string{"sh", "-c", `"$0" note $1 && exit $2`, os.Args[0], note, code})
-		return a.editDatabase(t.Context(), store, l, execution{Command: command})
+	edit := func(note, code string) outcome {
+		return launchWith(t, func(cmd *exec.Cmd) { cmd.Path = os.Args[0] }, "edit", s.cluster.Endpoints()[0], s.store,
+			"sh", "-c", `"$0" note $1 && exit $2`, os.Args[0], note, code).finish(t)
 	}
-
-	require.ErrorAs(t, edit("x", "7"), new(*supervisor.ExitError))
-	require.NoError(t, edit("b", "0"))
+	require.Contains(t, edit("x", "7").stderr, "none of its changes")
+	require.Equal(t, outcome{code: exitOK}, edit("b", "0"))
 	require.Equal(t, "200 ab", s.startProxy().note(""))
 }
 

@@ -106,7 +106,7 @@ func TestClientsWithUnreadOutput(t *testing.T) {
 	t.Parallel()
 	d := startDev(t, 1)
 	forUnreadPipes(t, func(t *testing.T, unread func(*exec.Cmd)) {
-		lock := launchWith(t, unread, "lock", t.Name(), "--endpoints", d.endpoints(), "--", "sh", "-c", "exit 7")
+		lock := launchWith(t, unread, "lock", t.Name(), "--endpoints", d.endpoints(), "--ttl", "1h", "--", "sh", "-c", "exit 7")
 		assert.Equal(t, 7, lock.finish(t).code, "lock")
 		d.assertFree(t, t.Name())
 	})

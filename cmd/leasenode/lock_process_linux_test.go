@@ -343,7 +343,7 @@ func lockNotExecutable(t *testing.T, d *devCluster) {
 	err := os.WriteFile(path, []byte("#!/no/such/interpreter\n"), 0o700)
 	syscall.ForkLock.RUnlock()
 	require.NoError(t, err)
-	got := launch(t, "lock", "broken", "--at-least", "1h", "--endpoints", d.endpoints(), "--", path).finish(t)
+	got := launch(t, "lock", "broken", "--ttl", "1h", "--at-least", "1h", "--endpoints", d.endpoints(), "--", path).finish(t)
 	assert.Equal(t, supervisor.ExitNotFound, got.code, "exit code")
 	assert.Contains(t, got.stderr, "cannot run")
 	assert.Contains(t, got.stderr, "released")

@@ -118,16 +118,17 @@ func TestLeaderCommandGetsOnlyTheDatabaseOfItsGrant(t *testing.T) {
 }
 
 func TestLeaderSendsNothingToAnotherProcessOnItsPort(t *testing.T) {
-	testsize.Full(t, "needs a short TTL")
 	t.Parallel()
 	cluster := testcluster.New(t, 1)
-	p := launchProxy(t, cluster, "--ttl", "2s", fixedKeyFlag, "--", "sh", "-c", "echo started; exec sleep 3000")
+	p := launchProxy(t, cluster, "--ttl", testsize.Pick("2s", "1h"), fixedKeyFlag, "--", "sh", "-c", "echo started; exec sleep 3000")
 	p.await("the command runs", func() bool { return p.stdout.String() != "" })
 	p.listen()
-	for _, hint := range []string{"is not one of its processes", "port is taken"} {
-		p.await(hint, func() bool { return strings.Contains(p.stderr.String(), hint) })
+	logs := func(hint string) { p.await(hint, func() bool { return strings.Contains(p.stderr.String(), hint) }) }
+	logs("is not one of its processes")
+	if !testing.Short() { // the proxy gives up only after a time that depends on the TTL
+		logs("port is taken")
+		require.Contains(t, p.get(p.url+"/get"), "503 leasenode proxy: the command's port is taken")
 	}
-	require.Contains(t, p.get(p.url+"/get"), "503 leasenode proxy: the command's port is taken")
 	require.Empty(t, p.seen.String())
 	require.Equal(t, "started\n", p.stdout.String())
 }

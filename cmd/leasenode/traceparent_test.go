@@ -39,7 +39,7 @@ func TestTraceparentIsPropagated(t *testing.T) {
 	const parent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 	var output bytes.Buffer
 	run(t.Context(), process{
-		name: "leasenode", args: []string{"get", "k", "--timeout", "10s", "--endpoints", ln.Addr().String()},
+		name: "leasenode", args: []string{"get", "k", "--timeout", waitTimeout.String(), "--endpoints", ln.Addr().String()},
 		env: []string{"TRACEPARENT=" + parent}, stdout: &output, stderr: &output, dial: dialCluster,
 	})
 	select {

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/test/polltest"
 )
 
 func TestResponseDoesNotWaitForTheRestOfAnUpload(t *testing.T) {
@@ -25,7 +27,7 @@ func TestResponseDoesNotWaitForTheRestOfAnUpload(t *testing.T) {
 	conn, err := net.Dial("tcp", launcher.Listener.Addr().String())
 	require.NoError(t, err)
 	defer conn.Close()
-	require.NoError(t, conn.SetDeadline(time.Now().Add(20*time.Second)))
+	require.NoError(t, conn.SetDeadline(time.Now().Add(polltest.Limit())))
 	// The proxy sends every streamed body with "Connection: close".
 	_, err = fmt.Fprint(conn, "POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n")
 	require.NoError(t, err)

@@ -59,7 +59,7 @@ func configWith(statuses ...client.Status) Config {
 }
 
 // keepRunning is the script of a node that runs until it is stopped.
-const keepRunning = "exec sleep 60"
+const keepRunning = "exec sleep 3000"
 
 // shellNode returns a node that runs a shell script, in a cluster from shellCluster.
 func shellNode(t *testing.T, id, script string) node {

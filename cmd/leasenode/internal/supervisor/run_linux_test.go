@@ -47,7 +47,7 @@ func TestTakeOverBeforeTheStartIsReported(t *testing.T) {
 
 	// The guard has started a process, even in another process group. lock must find it and kill it.
 	var pid int
-	_, err := fmt.Sscan(takeOver("setsid sleep 100 >/dev/null & echo $!"), &pid)
+	_, err := fmt.Sscan(takeOver("setsid sleep 3000 >/dev/null & echo $!"), &pid)
 	require.NoError(t, err)
 	if syscall.Kill(pid, syscall.SIGKILL) == nil {
 		t.Errorf("process %d is still running", pid)
