@@ -15,7 +15,6 @@ import (
 
 	"github.com/leasenode/leasenode/internal/test/porttest"
 	"github.com/leasenode/leasenode/internal/test/testsize"
-	"github.com/leasenode/leasenode/testcluster"
 )
 
 func (s *notesService) succeed(args ...string) outcome {
@@ -38,7 +37,7 @@ func (s *notesService) withCopyOfStore() *notesService {
 }
 
 func (s notesService) withNewCluster() *notesService {
-	s.cluster = testcluster.New(s.t, 1)
+	s.cluster = startNode(s.t)
 	return &s
 }
 

@@ -34,7 +34,7 @@ type notesService struct {
 
 func newNotesService(t *testing.T) *notesService {
 	t.Parallel()
-	return &notesService{t, testcluster.New(t, 1), filepath.Join(t.TempDir(), "store"), t.TempDir()}
+	return &notesService{t, startNode(t), filepath.Join(t.TempDir(), "store"), t.TempDir()}
 }
 
 func (s *notesService) run(args ...string) outcome {

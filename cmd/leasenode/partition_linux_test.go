@@ -36,6 +36,7 @@ func (r route) Client(options ...client.Option) *client.Client {
 func twoRoutes(t *testing.T) (first, second route) {
 	t.Helper()
 	addrs := porttest.Addrs(t, 3)
+	skipUnderRaceDetector(t)
 	nodes := nodetest.New(t, 1, func(_ int, cfg *node.Config, _ *node.Deps) {
 		// A client would bypass its route if it could reach the address that the node advertises.
 		cfg.APIListen, cfg.APIAddr = cfg.APIAddr, addrs[0]

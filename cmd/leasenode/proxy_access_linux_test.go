@@ -18,7 +18,6 @@ import (
 
 	"github.com/leasenode/leasenode/internal/base/logqueue"
 	"github.com/leasenode/leasenode/internal/test/porttest"
-	"github.com/leasenode/leasenode/testcluster"
 )
 
 // awaitLine returns the first line of the proxy's log that matches pattern.
@@ -34,7 +33,7 @@ func (p *proxied) awaitLine(pattern string) (line string) {
 
 func TestAccessLogKeepsAKeyOnItsLine(t *testing.T) {
 	t.Parallel()
-	cluster := testcluster.New(t, 1)
+	cluster := startNode(t)
 	const key = "a\" status=500 \u202e\u2028z"
 	target := "/t/" + url.PathEscape(key) + "/get?token=hidden"
 
@@ -64,7 +63,7 @@ func TestAccessLogDelaysNoRequest(t *testing.T) {
 	_, err = stderr.Write(make([]byte, size))
 	require.NoError(t, err)
 
-	cluster := testcluster.New(t, 1)
+	cluster := startNode(t)
 	owner := startProxy(t, cluster)
 	require.Equal(t, "200 k1", owner.get(owner.url+"/t/k/get"))
 	address := porttest.Addrs(t, 1)[0]

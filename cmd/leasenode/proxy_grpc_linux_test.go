@@ -13,7 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/metadata"
@@ -95,7 +94,7 @@ func nextMessage(stream grpc.ClientStream) string {
 // The first call makes owner the owner of the key "k".
 func TestProxyRoutesGRPC(t *testing.T) {
 	t.Parallel()
-	cluster := testcluster.New(t, 1)
+	cluster := startNode(t)
 	owner := startGRPCProxy(t, cluster)
 	other := startGRPCProxy(t, cluster)
 	for _, via := range []*grpcProxied{owner, other} {
@@ -130,7 +129,7 @@ func TestProxyEndsIdleGRPCStreamsWithUnavailable(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			cluster := testcluster.New(t, 1)
+			cluster := startNode(t)
 			owner := startGRPCProxy(t, cluster)
 			other := startGRPCProxy(t, cluster)
 			var streams []grpc.ClientStream

@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/testsize"
-	"github.com/leasenode/leasenode/testcluster"
 )
 
 // These tests run a command only on the leader, under a real guard. See [proxied] for $RELAY.
@@ -69,7 +68,7 @@ func TestLeaderCommandEndsBeforeItsSuccessorStarts(t *testing.T) {
 // The TTL is an hour, so each run needs the release of the one before.
 func TestLeaderCommandRestartsWithoutLeakingDescriptors(t *testing.T) {
 	t.Parallel()
-	p := startLeaderProxy(t, testcluster.New(t, 1), `echo $$; exec $RELAY`, "--ttl", "1h")
+	p := startLeaderProxy(t, startNode(t), `echo $$; exec $RELAY`, "--ttl", "1h")
 	pipes := func() (n int) {
 		dir := fmt.Sprintf("/proc/%d/fd/", p.cmd.Process.Pid)
 		entries, _ := os.ReadDir(dir)
@@ -98,7 +97,7 @@ func TestLeaderCommandGetsOneSIGTERMAtAnEviction(t *testing.T) {
 	testsize.Full(t, "waits for a renewal")
 	t.Parallel()
 	const script = `(trap "" TERM; exec $RELAY) & trap "echo term" TERM; echo start; while :; do wait; done`
-	p := startLeaderProxy(t, testcluster.New(t, 1), script, "--ttl", "4s")
+	p := startLeaderProxy(t, startNode(t), script, "--ttl", "4s")
 	p.awaitResponse("200 main1")
 	require.Zero(t, launch(t, "evict", "tenants/main", "--epoch", "1", p.cmd.Args[2], p.cmd.Args[3]).finish(t).code)
 	p.awaitResponse("200 main2")
@@ -111,7 +110,7 @@ func TestLeaderCommandGetsOnlyTheDatabaseOfItsGrant(t *testing.T) {
 	require.Equal(t, []string{"A=1"}, withDatabase(inherited, ""))
 
 	store := t.TempDir()
-	p := startLeaderProxy(t, testcluster.New(t, 1), `test -s "$LEASENODE_DATABASE" && exec $RELAY`, "--sqlite", store)
+	p := startLeaderProxy(t, startNode(t), `test -s "$LEASENODE_DATABASE" && exec $RELAY`, "--sqlite", store)
 	p.await("the log names what is missing", func() bool {
 		return strings.Contains(p.stderr.String(), "has not opened its database")
 	})
@@ -119,7 +118,7 @@ func TestLeaderCommandGetsOnlyTheDatabaseOfItsGrant(t *testing.T) {
 
 func TestLeaderSendsNothingToAnotherProcessOnItsPort(t *testing.T) {
 	t.Parallel()
-	cluster := testcluster.New(t, 1)
+	cluster := startNode(t)
 	p := launchProxy(t, cluster, "--ttl", testsize.Pick("2s", "1h"), fixedKeyFlag, "--", "sh", "-c", "echo started; exec sleep 3000")
 	p.await("the command runs", func() bool { return p.stdout.String() != "" })
 	p.listen()

@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -54,6 +55,21 @@ type proxied struct {
 	seen                   logtest.Buffer // a line per request with a key, or callback
 	proceed                chan struct{}  // lets a request for /slow respond
 	status                 sync.Map       // the HTTP status to respond with, by path or event; the default is 200
+}
+
+// startNode runs a cluster of one node in this process.
+func startNode(t *testing.T) *testcluster.Cluster {
+	t.Helper()
+	skipUnderRaceDetector(t)
+	return testcluster.New(t, 1)
+}
+
+// skipUnderRaceDetector is for a node that runs in this process on the real clock, which the detector would starve.
+func skipUnderRaceDetector(t *testing.T) {
+	t.Helper()
+	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
+		testsize.Full(t, "runs a node on the real clock, and so only without the race detector")
+	}
 }
 
 // hang, as a value in proxied.status, makes the application never respond.
@@ -226,7 +242,7 @@ func (p *proxied) awaitFree(key string) (released bool) {
 // killed, b takes over. The TTL is an hour, so only a release can make that possible.
 func TestProxyForwardsOverTLSAndTakesOverAtExit(t *testing.T) {
 	t.Parallel()
-	cluster := testcluster.New(t, 1)
+	cluster := startNode(t)
 	dir := t.TempDir()
 	require.NoError(t, errors.Join(
 		certs.CreateCA(dir, time.Now()),
@@ -300,7 +316,7 @@ func TestProxyForwardsOverTLSAndTakesOverAtExit(t *testing.T) {
 // closed port proves that it has finished saving, so the lease must expire instead of being released.
 func TestProxyReleasesNothingForAServerOutsideItsCommand(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, testcluster.New(t, 1), supervised()...)
+	p := startProxy(t, startNode(t), supervised()...)
 	command, _ := p.pids()
 	require.Equal(t, "200 k1", p.get(p.url+"/t/k/get"))
 	require.NoError(t, p.server.Close())
@@ -313,7 +329,7 @@ func TestProxyReleasesNothingForAServerOutsideItsCommand(t *testing.T) {
 // it releases the key, and must leave the keys of other replicas alone.
 func TestProxyReleasesOnlyItsOwnKeysAfterItsLastProcess(t *testing.T) {
 	t.Parallel()
-	cluster := testcluster.New(t, 1)
+	cluster := startNode(t)
 	const script = `trap 'exit 7' USR1; (setsid sh -c 'trap "" TERM; $RELAY; exec sleep 3000' & echo $$ $!)
 		sleep 3000 & wait`
 	p := startProxy(t, cluster, "--ttl", "1h", "--", "sh", "-c", script)
@@ -340,7 +356,7 @@ func TestProxyReleasesNothingForAServerThatOutlivesItsCommand(t *testing.T) {
 	}
 	t.Cleanup(func() { _ = sandbox.Wait() })
 	exit := path.Join(t.TempDir(), "exit")
-	p := startProxy(t, testcluster.New(t, 1), "--ttl", "1h", "--",
+	p := startProxy(t, startNode(t), "--ttl", "1h", "--",
 		"nsenter", "--pid", "--target", fmt.Sprint(sandbox.Process.Pid),
 		"sh", "-c", `setsid $RELAY >/dev/null 2>&1 & until [ -e "$0" ]; do sleep 0.05; done`, exit)
 	require.Equal(t, "200 k1", p.get(p.url+"/t/k/get"))
@@ -354,7 +370,7 @@ func TestProxyReleasesNothingForAServerThatOutlivesItsCommand(t *testing.T) {
 // releases the key once the drain timeout and the grace period are over.
 func TestProxyDoesNotAwaitAnExitThatItCannotSee(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, testcluster.New(t, 1), supervised("--drain-timeout", "1ms", "--grace-period", "0")...)
+	p := startProxy(t, startNode(t), supervised("--drain-timeout", "1ms", "--grace-period", "0")...)
 	go p.get(p.url + "/t/k/slow")
 	p.awaitSeen("slow k1")
 	p.terminate(t)
@@ -371,7 +387,7 @@ func TestProxyKillsTheApplication(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			p := startProxy(t, testcluster.New(t, 1), supervised("--ttl", "4s", "--hang-timeout", "4s")...)
+			p := startProxy(t, startNode(t), supervised("--ttl", "4s", "--hang-timeout", "4s")...)
 			_, daemon := p.pids()
 			require.Equal(t, "200 k1", p.get(p.url+"/t/k/get"))
 			fault(p)
@@ -383,7 +399,7 @@ func TestProxyKillsTheApplication(t *testing.T) {
 
 func TestKilledProxyTakesItsApplicationWithIt(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, testcluster.New(t, 1), supervised()...)
+	p := startProxy(t, startNode(t), supervised()...)
 	_, daemon := p.pids()
 	require.Equal(t, "200 k1", p.get(p.url+"/t/k/get"))
 	p.signal(t, syscall.SIGKILL)
@@ -394,7 +410,7 @@ func TestKilledProxyTakesItsApplicationWithIt(t *testing.T) {
 
 func TestProxyReportsAShutdownThatASecondSignalAbandons(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, testcluster.New(t, 1), supervised("--shutdown-delay", "1h")...)
+	p := startProxy(t, startNode(t), supervised("--shutdown-delay", "1h")...)
 	p.terminate(t)
 	p.await("the shutdown begins", func() bool { return p.get(p.metrics+"/readyz") == "503 stopping\n" })
 	p.terminate(t)
@@ -408,7 +424,7 @@ func TestProxyReportsAShutdownThatASecondSignalAbandons(t *testing.T) {
 // callback succeeds.
 func TestProxyReleasesAKeyOnlyAfterItsStopCallback(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, testcluster.New(t, 1), "--callback", "/hook", "--drain-timeout", "1s")
+	p := startProxy(t, startNode(t), "--callback", "/hook", "--drain-timeout", "1s")
 	go p.get(p.url + "/t/k/slow") // must not delay the callback forever
 	p.awaitSeen("slow k1")
 	p.status.Store("stop", 500)
@@ -425,7 +441,7 @@ func TestProxyReleasesAKeyOnlyAfterItsStopCallback(t *testing.T) {
 func TestProxyWithholdsAResponseAfterAPauseAndKeepsItsApplication(t *testing.T) {
 	testsize.Full(t, "waits for a lease to expire")
 	t.Parallel()
-	p := startProxy(t, testcluster.New(t, 1), supervised("--ttl", "4s", "--callback", "/hook")...)
+	p := startProxy(t, startNode(t), supervised("--ttl", "4s", "--callback", "/hook")...)
 	response := make(chan string, 1)
 	go func() { response <- p.get(p.url + "/t/k/slow") }()
 	p.awaitSeen("slow k1")
@@ -472,7 +488,7 @@ func TestProxyWithoutACommandLetsKeysExpire(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			p := startProxy(t, testcluster.New(t, 1), "--ttl", "4s", "--hang-timeout", "4s")
+			p := startProxy(t, startNode(t), "--ttl", "4s", "--hang-timeout", "4s")
 			require.Equal(t, "200 k1", p.get(p.url+"/t/k/get"))
 			fault(p)
 			require.False(t, p.awaitFree("k"), "the lease must expire")
@@ -485,7 +501,7 @@ func TestProxyWithoutACommandLetsKeysExpire(t *testing.T) {
 // A WebSocket never ends on its own, so a shutdown must close it, instead of waiting for the drain timeout of an hour.
 func TestProxyEndsAWebSocketBeforeItsKeyStops(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, testcluster.New(t, 1), "--callback", "/hook", "--drain-timeout", "1h")
+	p := startProxy(t, startNode(t), "--callback", "/hook", "--drain-timeout", "1h")
 	r, _ := http.NewRequest(http.MethodGet, p.url+"/t/k/echo", nil)
 	r.Header = http.Header{"Connection": {"Upgrade"}, "Upgrade": {"websocket"}}
 	response, err := p.http.Transport.RoundTrip(r)
@@ -521,7 +537,7 @@ func TestProxyRequiresAService(t *testing.T) {
 // The application echoes X-Forwarded-For in the header Client. Forwarding between proxies must not add an address.
 func TestProxyReportsTheClientAlikeThroughOneHopOrTwo(t *testing.T) {
 	t.Parallel()
-	cluster := testcluster.New(t, 1)
+	cluster := startNode(t)
 	owner := startProxy(t, cluster)
 	other := startProxy(t, cluster)
 	client := func(via *proxied) string {
