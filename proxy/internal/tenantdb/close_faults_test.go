@@ -528,3 +528,15 @@ func TestCloseOfAManagerFailsIfItCannotDeleteItsWorkspace(t *testing.T) {
 		require.Error(t, r.Close(), "the cache still has the tenant's rows")
 	})
 }
+
+// The application's exit ends its responses, whose barriers can reach the failure before the close does.
+func TestCloseAfterExitReportsACaptureThatHasJustFailed(t *testing.T) {
+	onFakeClock(t, func(t *testing.T) {
+		o := newSerialService(t).replica().start(acme).write("a")
+		synctest.Wait()
+		require.NoError(t, os.Mkdir(filepath.Join(filepath.Dir(o.Path()), "pages-1.1.2-from-1.1.1.ltx"), 0o700))
+		o.commit("b")
+		require.ErrorIs(t, o.Barrier().Wait(t.Context()), ErrNotStored)
+		require.ErrorIs(t, o.CloseAfterExit(t.Context(), func() { t.Error("released") }), ErrNotStored)
+	})
+}

@@ -60,7 +60,9 @@ func failEach(t *testing.T, lasts bool, test func(*testing.T, *faults)) {
 			t.Parallel()
 			f := &faults{target: target, lasts: lasts}
 			f.run(t, test)
-			require.Contains(t, f.made, target)
+			if target.nth == 1 { // whether work is repeated or merged depends on the order of goroutines
+				require.Contains(t, f.made, target)
+			}
 		})
 	}
 }
