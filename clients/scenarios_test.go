@@ -182,13 +182,13 @@ func scenarioAtLeast(t *testing.T, l language) {
 	}
 }
 
-// scenarioScheduledJob runs a job with a minimum hold time of 5 min and a TTL of an hour. A second run must find the key
+// scenarioScheduledJob runs a job with a minimum hold time of 5 min and a TTL of 10 min. A second run must find the key
 // held. After a release or a shutdown, the key must stay taken for the minimum, not for the longer TTL.
 func scenarioScheduledJob(t *testing.T, l language) {
 	const minimum = 5 * time.Minute
 	cluster := scenarioCluster(t, 1)
 	c := cluster.Dial()
-	d := l.start(t, driverConfig{TTLMs: scenarioLongTTLMs}, cluster)
+	d := l.start(t, driverConfig{TTLMs: 2 * minimum.Milliseconds()}, cluster)
 	job := driverRequest{Op: "job", Key: "job", AtLeastMs: minimum.Milliseconds()}
 	d.do(job, "finished")
 	require.Equal(t, "LEASE_HELD", d.do(job, "error").Reason, "second job of the round")
