@@ -665,9 +665,11 @@ func TestShutdownFailsIfItDiscardsACommit(t *testing.T) {
 				paths, _ := filepath.Glob(s.tempDir + "/*/*/*/db.sqlite")
 				require.Len(s, paths, 1)
 				owner.writeToTenants(1, "a")
+				var lingerer sync.WaitGroup
+				defer lingerer.Wait()
 				if test.crashes { // during the drain, which a request prolongs; the WebSocket keeps the key until then
 					_, _ = owner.openSocket("/t/" + acme + "/upgraded")
-					s.tasks.Go(func() { owner.do(s.Context(), noteRequest{key: "k0", style: lingering}) })
+					lingerer.Go(func() { owner.do(s.Context(), noteRequest{key: "k0", style: lingering}) })
 					time.Sleep(100 * time.Millisecond)
 					owner.signal()
 					time.Sleep(100 * time.Millisecond)
