@@ -24,12 +24,29 @@ import (
 // has expired.
 const idleTime = time.Hour
 
-// advanceClocks moves all nodes' clocks ahead. Call it only after the load has stopped, because leases then
-// expire while their holders still rely on them.
-func (r *runner) advanceClocks(d time.Duration) {
-	for _, m := range r.cluster.machines {
-		m.clock.set(m.drift, d)
-	}
+// advanceClocks moves the cluster clock ahead by at least d. Call it only after the load has stopped, because leases
+// then expire while their holders still rely on them.
+//
+// A jump of the nodes' clocks is lost if the leader changes before it has committed an entry, so it may need several.
+func (r *runner) advanceClocks(d time.Duration) error {
+	var target lease.Instant
+	return eventually(func(ctx context.Context) error {
+		if err := r.resetMaxKeys(ctx); err != nil { // commits the leader's time
+			return err
+		}
+		read, err := r.client.Get(ctx, lease.GetRequest{Key: "clock"})
+		if err != nil {
+			return err
+		}
+		target = cmp.Or(target, read.Now.Add(d))
+		if read.Now >= target {
+			return nil
+		}
+		for _, m := range r.cluster.machines {
+			m.clock.set(m.drift, d)
+		}
+		return fmt.Errorf("the cluster clock is at %d, want %d", read.Now, target)
+	})
 }
 
 // resetMaxKeys stops the leader from retiring keys to make room.
@@ -54,7 +71,9 @@ func (r *runner) retireOldest() error {
 		return nil
 	}
 
-	r.advanceClocks(idleTime / 2) // all leases expire
+	if err := r.advanceClocks(idleTime / 2); err != nil { // all leases expire
+		return err
+	}
 	if err := r.changeSettings(map[string]uint64{"max-keys": uint64(len(before.records))}); err != nil {
 		return err
 	}
@@ -125,7 +144,9 @@ func (r *runner) retireIdle() error {
 		return err
 	}
 
-	r.advanceClocks(2 * idleTime)
+	if err := r.advanceClocks(2 * idleTime); err != nil {
+		return err
+	}
 	random := newRandom(r.seed, "idle")
 	var want []string
 	for _, record := range before.records {
