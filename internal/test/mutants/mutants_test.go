@@ -124,7 +124,8 @@ func runMutant(t *testing.T, root string, m mutants.Mutant, build func() (string
 	defer func() { r.ran = time.Since(began) }()
 	switch {
 	case m.Package != "": // its tests read files of their package, and must not write there
-		r.run(t, filepath.Join(root, m.Package), binary, "-test.run=^"+m.Test+"$", "-test.timeout="+runTimeout.String())
+		r.run(t, filepath.Join(root, m.Package), binary, "-test.run=^"+m.Test+"$", "-test.failfast",
+			"-test.timeout="+runTimeout.String())
 		return r
 	case m.Test != mutants.Seeds && m.Test != mutants.OperatorFaults:
 		// A scenario. raft randomizes its timers, so a single run can miss the timing that exposes the bug.

@@ -57,6 +57,7 @@ type addressedStore struct {
 	network  network
 	address  string
 	afterPut func(name string) error // or nil
+	latency  time.Duration           // of a Get
 }
 
 // at returns the service's bucket at an address.
@@ -77,6 +78,7 @@ func (a addressedStore) Through(server objects.Server) objects.Store {
 }
 
 func (a addressedStore) Get(ctx context.Context, name string, part objects.Range) ([]byte, error) {
+	time.Sleep(a.latency)
 	switch a.network.dir(a.address) {
 	case "":
 		return nil, objects.ErrUnavailable
@@ -161,7 +163,9 @@ func TestCopyOnAnotherServerIsRejectedAndAnAliasIsNot(t *testing.T) {
 			require.NoError(t, s.join(s.at(n, "old")))
 			n.set("new", s.copyStore())
 			if hasProxy { // on another network
-				s.answerAt(reaching(s.dir, "old"), "old")
+				proxy := s.at(reaching(s.dir, "old"), "old")
+				proxy.remote.(*addressedStore).latency = time.Millisecond // so that an earlier answer is seen first
+				s.answerWith(proxy)
 				n.set("old", "")
 			}
 
