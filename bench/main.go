@@ -105,7 +105,7 @@ type command struct {
 
 // parse parses args, which start with the name of s.
 func parse(s suite.Suite, args []string, stderr io.Writer) (*command, error) {
-	c := &command{Options: suite.Options{Progress: stderr}, suite: s, line: "bench " + strings.Join(args, " ")}
+	c := &command{Progress: stderr, suite: s, line: "bench " + strings.Join(args, " ")}
 	flags := flag.NewFlagSet("bench "+args[0], flag.ContinueOnError)
 	flags.SetOutput(stderr)
 	flags.StringVar(&c.Leasenode, "leasenode", "leasenode", "path of the leasenode binary")

@@ -174,7 +174,7 @@ func TestTrials(t *testing.T) {
 	} {
 		t.Run(line, func(t *testing.T) {
 			t.Parallel()
-			c := &Suite{Options: suite.Options{Dir: memdir.New(t), Leasenode: binaries.Leasenode(t), Progress: t.Output()}}
+			c := &Suite{Dir: memdir.New(t), Leasenode: binaries.Leasenode(t), Progress: t.Output()}
 			err := suite.Parse(c, &flag.FlagSet{}, strings.Fields(line+" --holders 3 --callers 8 --lease-scale 0.001 --time-scale 0.005"))
 			if err != nil {
 				t.Fatal(err)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/report"
@@ -128,8 +129,8 @@ func (s *search) limit() string {
 	if s.err != nil {
 		return "**failed**: " + s.err.Error()
 	}
-	for i := len(s.steps) - 1; i >= 0; i-- {
-		if one := s.steps[i]; !one.fits() {
+	for _, one := range slices.Backward(s.steps) {
+		if !one.fits() {
 			return report.Count(one.replicas) + " replicas: " + one.outcome()
 		}
 	}

@@ -125,7 +125,7 @@ func TestSearches(t *testing.T) {
 	for _, system := range []string{leasenode, etcdPerHolder} {
 		t.Run(system, func(t *testing.T) {
 			t.Parallel()
-			c := &Suite{Options: suite.Options{Dir: memdir.New(t), Leasenode: binaries.Leasenode(t), Progress: t.Output()}}
+			c := &Suite{Dir: memdir.New(t), Leasenode: binaries.Leasenode(t), Progress: t.Output()}
 			line := "--scenarios libraries --replicas 3 --node-cores 0 --search-timeout 0 --time-scale 0.01 --systems "
 			if err := suite.Parse(c, &flag.FlagSet{}, strings.Fields(line+system)); err != nil {
 				t.Fatal(err)

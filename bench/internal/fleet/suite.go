@@ -74,7 +74,7 @@ func measureAll(ctx context.Context, c *Suite) results {
 			if ctx.Err() != nil || !c.selected(s.name, system) {
 				continue
 			}
-			t := trial{Suite: c, result: result{scenario: s, system: system}}
+			t := trial{Suite: c, scenario: s, system: system}
 			t.err = t.run(ctx)
 			one := results{t.result}
 			fmt.Fprintln(c.Progress, resourceTable(one)+leaseTable(one)+notes(one))

@@ -54,7 +54,8 @@ func tables(part Section, rows []Row) string {
 	if len(rows) == 0 {
 		return ""
 	}
-	text := strings.TrimSuffix(part.Markdown(2), "\n") // the next heading brings its own empty line
+	var text strings.Builder
+	text.WriteString(strings.TrimSuffix(part.Markdown(2), "\n")) // the next heading brings its own empty line
 	for _, group := range GroupBy(rows, func(r Row) Section { return r.Section }) {
 		table := Table{Columns: []string{
 			"figure", "etcd", "ZooKeeper", "leasenode",
@@ -64,7 +65,7 @@ func tables(part Section, rows []Row) string {
 			table.Add(r.Work, r.figure(Etcd), r.figure(ZooKeeper), r.figure(Leasenode),
 				r.ratio(Etcd), r.ratio(ZooKeeper), r.ratio(PlainLeasenode))
 		}
-		text += group[0].Section.Markdown(3) + table.Markdown()
+		text.WriteString(group[0].Section.Markdown(3) + table.Markdown())
 	}
-	return text
+	return text.String()
 }

@@ -29,11 +29,12 @@ func (r *Report) AddVersion(version string) {
 
 // Markdown renders the report. Missed targets are listed directly after the introduction.
 func (r *Report) Markdown() string {
-	text := r.Intro + "\n" + r.Targets.summary() + "\n## Setup\n\n" + Header("", "")
+	var text strings.Builder
+	text.WriteString(r.Intro + "\n" + r.Targets.summary() + "\n## Setup\n\n" + Header("", ""))
 	for _, f := range r.Facts {
-		text += Line(f.Name, f.Text)
+		text.WriteString(Line(f.Name, f.Text))
 	}
-	return text + r.Body
+	return text.String() + r.Body
 }
 
 // Verdict is the outcome of a performance target.
@@ -82,16 +83,16 @@ func (all Targets) summary() string {
 	if len(all) == 0 {
 		return ""
 	}
-	list := ""
+	var list strings.Builder
 	for _, t := range all {
 		if t.Verdict != Met {
-			list += fmt.Sprintf("- %s: %s\n", t.Name, t.Verdict)
+			list.WriteString(fmt.Sprintf("- %s: %s\n", t.Name, t.Verdict))
 		}
 	}
-	if list == "" {
+	if list.String() == "" {
 		return "\nAll targets were met.\n"
 	}
-	return "\nAll targets were met, except these:\n\n" + list
+	return "\nAll targets were met, except these:\n\n" + list.String()
 }
 
 // Header returns the first two lines of a table.
@@ -101,11 +102,12 @@ func Header(columns ...any) string {
 
 // Line returns one row of a table.
 func Line(cells ...any) string {
-	text := "|"
+	var text strings.Builder
+	text.WriteString("|")
 	for _, c := range cells {
-		text += " " + escape(fmt.Sprint(c)) + " |"
+		text.WriteString(" " + escape(fmt.Sprint(c)) + " |")
 	}
-	return text + "\n"
+	return text.String() + "\n"
 }
 
 func escape(text string) string { return strings.NewReplacer("\n", " ", "|", `\|`).Replace(text) }

@@ -38,11 +38,12 @@ func (t *Table) Markdown() string {
 	if len(t.rows) == 0 {
 		return ""
 	}
-	text := Header(t.inUse(t.Columns)...)
+	var text strings.Builder
+	text.WriteString(Header(t.inUse(t.Columns)...))
 	for _, row := range t.rows {
-		text += Line(t.inUse(row)...)
+		text.WriteString(Line(t.inUse(row)...))
 	}
-	return text
+	return text.String()
 }
 
 // inUse returns the cells whose column is not empty.

@@ -3,7 +3,6 @@ package workloads
 import (
 	"testing"
 
-	"github.com/leasenode/leasenode/bench/internal/measure"
 	"github.com/leasenode/leasenode/bench/internal/slow"
 )
 
@@ -21,7 +20,7 @@ func TestSyncCheckDetectsUndelayedWrites(t *testing.T) {
 		"only background syncs": {clients: 1, writes: 100, syncs: 30, ok: false},
 		"only one member syncs": {clients: 1, writes: 100, syncs: 100, ok: false},
 	} {
-		s := sample{Result: measure.Result{Units: c.writes}, syncs: slow.Syncs{Count: c.syncs}}
+		s := sample{Units: c.writes, syncs: slow.Syncs{Count: c.syncs}}
 		if err := s.checkSyncs(c.clients); (err == nil) != c.ok {
 			t.Errorf("%s: checkSyncs() = %v, want success: %v", name, err, c.ok)
 		}
