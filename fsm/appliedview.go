@@ -11,23 +11,20 @@ import (
 
 // appliedView lets readers see the entries that are applied, but not yet in the state file.
 //
-// The goroutine that applies entries collects their changes in a [writeBuffer], which readers must not touch.
-// After each entry, it publishes the changes here. A reader looks here first, and then in the state file.
+// The goroutine that applies entries works in a [writeBuffer], which readers must not touch. After each entry, it
+// publishes the changes here. A reader looks here first, and then in the state file.
 type appliedView struct {
 	mu sync.RWMutex
 	// meta is the metadata as of the last applied entry.
 	meta meta
 	// history has the digests of recent entries. It is changed in place, so readers get a copy.
 	history digestHistory
-	// values has the encoded records that differ from the state file, by key. That of a removed record is nil.
-	values map[string][]byte
-	// rows has the keys and values of the sessions bucket that differ from the state file.
-	rows tree[row]
+	// delayed has the records and session rows that differ from the state file. Only the holder of FSM.writeMu changes
+	// it, so that can read it without mu.
+	delayed delayedRows
 }
 
-func newAppliedView() *appliedView {
-	return &appliedView{values: map[string][]byte{}, rows: newRows()}
-}
+func newAppliedView() *appliedView { return &appliedView{delayed: newDelayedRows()} }
 
 // publish makes the result of one entry visible: its meta m, and the records and session rows that it changed.
 func (v *appliedView) publish(m meta, changed []*bufferedRecord, rows []row) {
@@ -38,19 +35,18 @@ func (v *appliedView) publish(m meta, changed []*bufferedRecord, rows []row) {
 	}
 	v.meta = m
 	for _, r := range changed {
-		v.values[r.key] = r.value
+		v.delayed.set(recordsBucket, r.row)
 	}
 	for _, r := range rows {
-		v.rows.Set(r)
+		v.delayed.set(sessionsBucket, r)
 	}
 }
 
-// committed drops the changes, since the state file has them.
-func (v *appliedView) committed() {
+// committed drops the delayed rows that the state file now has.
+func (v *appliedView) committed(written [bucketCount][]row) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.values = make(map[string][]byte, len(v.values))
-	v.rows = newRows()
+	v.delayed.remove(written)
 }
 
 // replace resets the view to m, the meta of a restored snapshot. It calls swapFile under the lock, so that no
@@ -60,8 +56,7 @@ func (v *appliedView) replace(m meta, swapFile func()) {
 	defer v.mu.Unlock()
 	v.meta = m
 	v.history = digestHistory{m.digest()}
-	v.values = map[string][]byte{}
-	v.rows = newRows()
+	v.delayed = newDelayedRows()
 	swapFile()
 }
 
@@ -82,8 +77,6 @@ func (v *appliedView) digests() []query.Digest {
 type lookup struct {
 	sessionReader
 	meta meta
-	// values has the requested records that are in the write buffer.
-	values map[string][]byte
 }
 
 // lookUp calls read with a consistent view that includes all applied entries. It is the cheap way to read:
@@ -100,7 +93,7 @@ func (f *FSM) lookUp(keys []string, read func(lookup) error) (err error) {
 	defer f.releaseFile(file)
 
 	l := f.applied.copyLocked(keys)
-	// Begin under the lock, so that the transaction sees everything that is not buffered.
+	// Begin under the lock, so that the transaction sees everything that is not delayed.
 	l.file, err = file.store.begin()
 	f.applied.mu.RUnlock()
 	if err != nil {
@@ -112,42 +105,31 @@ func (f *FSM) lookUp(keys []string, read func(lookup) error) (err error) {
 	return cmp.Or(l.file.err, err)
 }
 
-// copyLocked returns a lookup with copies of the buffered sessions and of the buffered records of keys, so that it can
-// be read without the lock.
+// copyLocked returns a lookup with copies of the delayed sessions and of the delayed records of keys, so that it can
+// be read without the lock. A copy of all records would be as cheap here, but would slow down the next changes.
 func (v *appliedView) copyLocked(keys []string) lookup {
-	l := lookup{
-		buffered: concrete(v.rows).Copy(),
-		meta:     v.meta,
-		values:   map[string][]byte{},
-	}
+	records := newRows()
 	for _, key := range keys {
-		if value, ok := v.values[key]; ok {
-			l.values[key] = value
+		if r, ok := v.delayed.rows[recordsBucket].Get(row{key: key}); ok {
+			records.Set(r)
 		}
 	}
-	return l
+	sessions := concrete(v.delayed.rows[sessionsBucket]).Copy()
+	return lookup{overlay: &overlay{delayed: rowsByBucket{recordsBucket: records, sessionsBucket: sessions}}, meta: v.meta}
 }
 
 // record returns the record of one of the keys that were passed to [FSM.lookUp].
 func (l *lookup) record(key string) (lease.Record, error) {
-	value, err := l.value(key)
+	value, err := l.value(recordsBucket, key)
 	if err != nil {
 		return lease.Record{}, err
 	}
 	return l.fullRecord(key, value)
 }
 
-// value returns the encoded record of such a key, or nil if it has none.
-func (l *lookup) value(key string) ([]byte, error) {
-	if value, ok := l.values[key]; ok {
-		return value, nil
-	}
-	return l.file.get(recordsBucket, key)
-}
-
 // withoutSession returns the stored record of such a key as if its lease had just left its session, or nil.
 func (l *lookup) withoutSession(key string) (*stored, error) {
-	value, err := l.value(key)
+	value, err := l.value(recordsBucket, key)
 	if err != nil || value == nil {
 		return nil, err
 	}

@@ -17,7 +17,8 @@
 //  2. One function checks every change of a record (write.go). For example, it rejects a change that would
 //     decrease the epoch, or let an epoch be reused.
 //  3. A write buffer collects the changes of several entries (writebuffer.go). Readers see them immediately.
-//  4. The buffer is committed to the state file, a bbolt database, in one transaction (store.go).
+//  4. Each flush of the buffer is one transaction of the state file, a bbolt database (store.go). In a large state,
+//     a changed record waits for its neighbors (delayed.go), so every read merges the file with those (overlay.go).
 //
 // Each change also updates the digest, a hash of the whole state, which nodes compare at the same log index.
 //

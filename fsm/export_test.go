@@ -63,7 +63,7 @@ func ReencodeRecord(key, value string) ([]byte, error) {
 // StoredValue returns the value of key's record.
 func (f *FSM) StoredValue(key string) (value []byte, err error) {
 	err = f.read(func(tx *readTx) error {
-		value, err = tx.file.get(recordsBucket, key)
+		value, err = tx.value(recordsBucket, key)
 		return err
 	})
 	return value, err
@@ -83,7 +83,7 @@ func (f *FSM) BreakCommit() error {
 		b, err := f.openBuffer()
 		if err == nil {
 			key := strings.Repeat("k", bbolt.MaxKeySize+1)
-			b.records.loaded[key] = &bufferedRecord{key: key, value: []byte("v"), state: recordEncoded}
+			b.view.publish(b.meta, []*bufferedRecord{{key: key, value: []byte("v")}}, nil)
 		}
 		return err
 	})
@@ -93,7 +93,7 @@ func (f *FSM) BreakCommit() error {
 func (f *FSM) Uncommitted() int {
 	f.applied.mu.RLock()
 	defer f.applied.mu.RUnlock()
-	return len(f.applied.values)
+	return f.applied.delayed.rows[recordsBucket].Len()
 }
 
 // Plant inserts a record with one grant in its history, at the log index grantedAt. It bypasses the lease rules, but
@@ -201,3 +201,30 @@ func (f *FSM) Trimmed() int {
 
 // Commits returns the number of transactions that have written the state file.
 func (f *FSM) Commits() int { return f.file.store.latest.Load().txID }
+
+// DelayedBytes returns the memory of the rows that are not in the state file yet.
+func (f *FSM) DelayedBytes() int { return f.applied.delayed.bytes }
+
+// Pages is a set of pages, each as it was written by one commit.
+type Pages map[*pageRef]bool
+
+// WrittenPages returns the pages that the state file consists of.
+func (f *FSM) WrittenPages() Pages {
+	pages := Pages{}
+	for _, r := range f.file.store.tracker.byID {
+		if r != nil {
+			pages[r] = true
+		}
+	}
+	return pages
+}
+
+// Without returns how many of the pages are not in earlier.
+func (p Pages) Without(earlier Pages) (n int) {
+	for r := range p {
+		if !earlier[r] {
+			n++
+		}
+	}
+	return n
+}

@@ -329,7 +329,6 @@ func (f *FSM) flushLocked() error {
 		return err
 	}
 	f.buffer = nil
-	f.applied.committed()
 	return nil
 }
 

@@ -16,6 +16,9 @@ type Limits struct {
 	// little, and delay the next entry for longer. Buffered changes to the history and to sessions are measured
 	// against BufferRecords too: see [writeBuffer.full].
 	BufferRecords, BufferBytes int
+	// DelayedBytes limits the memory of the changed records and sessions that a flush leaves for later ones. A lower
+	// value makes a large state write more pages for each change: see [delayedRows].
+	DelayedBytes int
 
 	// MmapBytes is the initial size of the memory mapping of the state file, a bbolt database. If the file outgrows
 	// the mapping, bbolt must wait for all readers before it can enlarge it.
@@ -44,6 +47,7 @@ func DefaultLimits() Limits {
 	return Limits{
 		BufferRecords:   1024,
 		BufferBytes:     8 << 20,
+		DelayedBytes:    32 << 20,
 		MmapBytes:       defaultMmapBytes(),
 		ResidentBytes:   16 << 20,
 		LoadBytes:       1 << 20,

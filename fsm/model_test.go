@@ -400,6 +400,7 @@ func (s scale) testApply(t *testing.T) {
 		logs, batches := s.drawLog(rt)
 		limits := fsm.DefaultLimits()
 		limits.BufferRecords = rapid.IntRange(1, 20).Draw(rt, "buffer")
+		limits.DelayedBytes = rapid.IntRange(1, 2000).Draw(rt, "delayed")
 		m := newMachineWith(t, fsm.Config{Limits: limits})
 		w := &model{now: instant(0), base: s.base, keys: map[string]*modelKey{}}
 		for _, log := range logs {

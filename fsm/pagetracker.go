@@ -79,6 +79,7 @@ func (t *pageTracker) addSubtree(id uint64) (*pageRef, error) {
 		return nil, err
 	}
 	if !content.isBranch() {
+		r.filter = filterOf(content)
 		return r, nil
 	}
 	r.cached = slices.Clone(content) // so that finding the leaf of a key needs no read of the file

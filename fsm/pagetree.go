@@ -28,7 +28,8 @@ type pageRef struct {
 	size     int    // in bytes; a page with a large value spans several pages of the file
 	children []*pageRef
 	cached   rawPage
-	inlineIn *pageRef // the page that contains an inline bucket, else nil
+	inlineIn *pageRef   // the page that contains an inline bucket, else nil
+	filter   leafFilter // of a leaf's keys
 
 	// verifiedInTx is the ID of the last write transaction that checked the page, and keptInTx that of the last one
 	// whose new tree reused it. Only the writer uses them. The other fields are immutable.
@@ -36,6 +37,15 @@ type pageRef struct {
 }
 
 func (r *pageRef) isLeaf() bool { return r.children == nil }
+
+// leafFor returns the leaf below r that covers key.
+func (r *pageRef) leafFor(key []byte) *pageRef {
+	for !r.isLeaf() {
+		i, _ := r.cached.search(key)
+		r = r.children[i]
+	}
+	return r
+}
 
 // firstChild returns the leftmost child of the branch r, or nil if r is nil.
 func (r *pageRef) firstChild() *pageRef {

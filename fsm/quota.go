@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"bytes"
 	"fmt"
 	"maps"
 	"strings"
@@ -14,10 +13,9 @@ import (
 // attributes. The leader copies the quota from its policy file into each acquire, so all nodes decide alike
 // even if their policy files differ.
 //
-// Counting the keys under a prefix takes a scan of the state file. The result is then corrected for the changes that
-// are not in that file yet: those of earlier log entries, in the [recordBuffer], and those of the entry that is being
-// applied, in the [batchState]. Each of the two caches its counts in a [prefixCounts], and keeps them up to date. The
-// counts are not part of snapshots or digests.
+// Counting the keys under a prefix takes a scan of the state, in the [recordBuffer]. The [batchState] then corrects the
+// result for the changes of the entry that is being applied. Each of the two caches its counts in a [prefixCounts], and
+// keeps them up to date. The counts are not part of snapshots or digests.
 
 // overQuota returns the rejection of an acquire that exceeds its quota, or nil.
 func (s step) overQuota() error {
@@ -68,24 +66,8 @@ func (b *batchState) countKeys(prefix string) int {
 // countKeys implements [priorRecords]. It scans a prefix once for each state file.
 func (b *recordBuffer) countKeys(prefix string) int {
 	return b.counts.get(prefix, func() (n int) {
-		for key := range b.file.from(recordsBucket, prefix) {
-			if !bytes.HasPrefix(key, []byte(prefix)) {
-				break
-			}
+		for range b.state.rows(recordsBucket, rowRange{prefix: prefix}) {
 			n++
-		}
-
-		// Correct the count for the keys that the buffer has added or removed.
-		for key, r := range b.loaded {
-			if !strings.HasPrefix(key, prefix) {
-				continue
-			}
-			if r.inFile { // it was counted above
-				n--
-			}
-			if r.current != nil { // it exists now
-				n++
-			}
 		}
 		return n
 	})

@@ -7,18 +7,15 @@ import (
 
 // readTx is a consistent view of the state after one log entry.
 type readTx struct {
-	// sessionReader provides tx.file, a read transaction of the state file, and tx.buffered, the session rows that are
-	// not in that file yet.
 	sessionReader
 	meta meta // the cluster-wide state, such as the clock and the settings
 }
 
-// records yields the keys from start on, in order, with their encoded records, which are valid for
-// one iteration.
-func (tx *readTx) records(start string) iter.Seq2[string, []byte] {
+// records yields the keys of a range in order, with their encoded records, which are valid for one iteration.
+func (tx *readTx) records(span rowRange) iter.Seq2[string, []byte] {
 	return func(yield func(string, []byte) bool) {
-		for k, value := range tx.file.from(recordsBucket, start) {
-			if !yield(string(k), value) {
+		for r := range tx.rows(recordsBucket, span) {
+			if !yield(r.key, r.value) {
 				return
 			}
 		}
@@ -28,8 +25,8 @@ func (tx *readTx) records(start string) iter.Seq2[string, []byte] {
 // keyAfter returns the lowest string that sorts after key.
 func keyAfter(key string) string { return key + "\x00" }
 
-// read calls view() with the state after all applied entries. It first flushes the write buffer, so that view() can
-// iterate over the state file alone.
+// read calls view() with the state after all applied entries. It first flushes the write buffer, which alone has
+// the newest part of the history.
 //
 // An open transaction can delay writes, so view() must not wait for clients or other nodes. If it hits a corrupt
 // page, the FSM stops, and that error replaces the result of view().
@@ -73,8 +70,11 @@ func (f *FSM) beginReadLocked(tx *readTx) (*stateFile, error) {
 	if err != nil {
 		return nil, err
 	}
+	tx.overlay = &overlay{}
+	for bucket, rows := range f.applied.delayed.rows {
+		tx.delayed[bucket] = concrete(rows).Copy()
+	}
 	tx.file, err = file.store.begin()
-	tx.buffered = newRows()
 	tx.meta = f.applied.latest()
 	return file, err
 }

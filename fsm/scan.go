@@ -58,15 +58,15 @@ func scanState(tx *readTx, emit func(kind byte, payload []byte) error) error {
 
 	var counts, payload []byte
 	for kind := byte(frameSession); kind < frameEnd; kind++ {
-		for key, value := range tx.file.from(bucketOf(kind), "") {
+		for r := range tx.rows(bucketOf(kind), rowRange{}) {
 			payload = payload[:0]
 			// The keys of sessions and records vary in length, so they get a length prefix. The keys of the later kinds
 			// need none, because they are log indexes of 8 bytes.
 			if kind <= frameRecord {
-				payload = binary.AppendUvarint(payload, uint64(len(key)))
+				payload = binary.AppendUvarint(payload, uint64(len(r.key)))
 			}
-			payload = append(payload, key...)
-			payload = append(payload, value...)
+			payload = append(payload, r.key...)
+			payload = append(payload, r.value...)
 			if err := frame(kind, payload); err != nil {
 				return err
 			}

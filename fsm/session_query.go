@@ -58,7 +58,7 @@ func (f *FSM) Unacknowledged(id lease.SessionID, acknowledged uint64) (n uint64)
 func (f *FSM) attached(id lease.SessionID, from string, limit int) (keys []string, err error) {
 	err = f.lookUpSessions(func(l lookup) error {
 		start := rowKey(rowAttachment, id, from)
-		for r := range l.rows(sameSessionFrom(start)) {
+		for r := range l.rows(sessionsBucket, sameSessionFrom(start)) {
 			keys = append(keys, r.key[rowPrefixBytes:]) // without the kind and the session's ID
 			if len(keys) == limit {
 				break
@@ -85,7 +85,7 @@ func (f *FSM) Sessions(req lease.SessionsRequest) (page lease.SessionsPage, err 
 	size := cmp.Or(req.PageSize, lease.DefaultPageSize)
 	err = f.lookUpSessions(func(l lookup) error {
 		page.Now = l.meta.now
-		for r := range l.rows(liveSessionsAfter(req.After)) {
+		for r := range l.rows(sessionsBucket, liveSessionsAfter(req.After)) {
 			if len(page.Sessions) == size {
 				page.Next = page.Sessions[size-1].ID
 				break

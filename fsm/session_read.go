@@ -4,9 +4,6 @@ import (
 	"encoding/binary"
 	"fmt"
 	"iter"
-	"strings"
-
-	"github.com/tidwall/btree"
 
 	"github.com/leasenode/leasenode/lease"
 )
@@ -19,34 +16,13 @@ import (
 //	rowTombstone 7         the session after its expiry, while something still refers to it
 //	rowAttachment 7 "a"    the lease of key "a" is attached to the session
 //	rowDetachment 7 3      the third lease has left the session; the row's value is the key of that lease
-//
-// Recent changes are in the write buffer, and not yet in the file. So every read consults both, and the buffer wins.
 
-// row is a row of the sessions bucket. A nil value means that it does not exist, or was deleted.
-type row struct {
-	key   string
-	value []byte
-}
-
-func (r row) exists() bool { return r.value != nil }
-
-// newRows returns an empty set of rows, which is safe for concurrent use.
-func newRows() tree[row] {
-	return btree.NewBTreeGOptions(func(a, b row) bool { return a.key < b.key }, btree.Options{Degree: 16})
-}
-
-// sessionReader reads the sessions bucket, overlaid with the rows of the write buffer.
-type sessionReader struct {
-	file     *storeTx
-	buffered tree[row]
-}
+// sessionReader reads the sessions bucket, and completes the records that are attached to a session.
+type sessionReader struct{ *overlay }
 
 // get returns the row with that key. Its value is valid until the next call.
 func (r sessionReader) get(key string) (row, error) {
-	if buffered, ok := r.buffered.Get(row{key: key}); ok {
-		return buffered, nil
-	}
-	value, err := r.file.get(sessionsBucket, key)
+	value, err := r.value(sessionsBucket, key)
 	return row{key, value}, err
 }
 
@@ -115,59 +91,9 @@ func (r sessionReader) numericFields(key string, value []byte) (lease.Record, er
 	return record, err
 }
 
-// rowRange selects the rows whose keys have a prefix, beginning at the key start. The zero value selects all.
-type rowRange struct{ prefix, start string }
-
 // sameSessionFrom selects the row with the key start, and all later rows of the same kind and session.
 func sameSessionFrom(start string) rowRange {
 	return rowRange{prefix: start[:rowPrefixBytes], start: start}
-}
-
-// rows yields the existing rows of a range in key order. A value is valid for one iteration.
-func (r sessionReader) rows(span rowRange) iter.Seq[row] {
-	return func(yield func(row) bool) {
-		for next := range r.merged(span.start) {
-			if !strings.HasPrefix(next.key, span.prefix) {
-				return
-			}
-			if next.exists() && !yield(next) {
-				return
-			}
-		}
-	}
-}
-
-// merged yields the rows of the state file and the write buffer in key order, beginning at start. If both have a key,
-// it yields the row of the buffer, even if that is a deletion.
-func (r sessionReader) merged(start string) iter.Seq[row] {
-	return func(yield func(row) bool) {
-		buffer := concrete(r.buffered).Iter()
-		defer buffer.Release()
-		inBuffer := buffer.Seek(row{key: start})
-		file := r.file.seek(sessionsBucket, []byte(start))
-		fileKey, fileValue := file.next()
-
-		for inBuffer || fileKey != nil {
-			var lowest row
-			fromBuffer := inBuffer && (fileKey == nil || buffer.Item().key <= string(fileKey))
-			if fromBuffer {
-				lowest = buffer.Item()
-			} else {
-				lowest = row{string(fileKey), fileValue}
-			}
-			if !yield(lowest) {
-				return
-			}
-
-			// Advance each source that has that key.
-			if fromBuffer {
-				inBuffer = buffer.Next()
-			}
-			if string(fileKey) == lowest.key {
-				fileKey, fileValue = file.next()
-			}
-		}
-	}
 }
 
 // detachmentRange selects the detachments with after < number <= last.
@@ -180,7 +106,7 @@ func (r sessionReader) detachments(id lease.SessionID, span detachmentRange) ite
 		if n > span.last {
 			return
 		}
-		for next := range r.rows(sameSessionFrom(detachmentKey(id, n))) {
+		for next := range r.rows(sessionsBucket, sameSessionFrom(detachmentKey(id, n))) {
 			if next.key != detachmentKey(id, n) {
 				return
 			}

@@ -36,6 +36,7 @@ type store struct {
 type storeVersion struct {
 	txID int
 	root *pageRef
+	size int // of the file's used part, in bytes
 }
 
 // keyValue is a write. A nil value deletes the key.
@@ -185,7 +186,7 @@ func (s *store) publish(txID int, old *pageRef) error {
 			return err
 		}
 		s.trimResidentPages(tx)
-		s.latest.Store(&storeVersion{txID: txID, root: root})
+		s.latest.Store(&storeVersion{txID: txID, root: root, size: int(tx.Size())})
 		return nil
 	})
 }

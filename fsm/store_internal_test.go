@@ -69,8 +69,8 @@ func TestStoreAgreesWithAMap(t *testing.T) {
 
 		// A listing from start has the remaining keys, in order.
 		var got []string
-		for key := range tx.from(recordsBucket, start) {
-			got = append(got, string(key))
+		for r := range (&overlay{file: tx, delayed: newDelayedRows().rows}).rows(recordsBucket, rowRange{start: start}) {
+			got = append(got, r.key)
 		}
 		maps.DeleteFunc(want, func(key string, _ []byte) bool { return key < start })
 		if tx.err != nil || !slices.Equal(got, slices.Sorted(maps.Keys(want))) {
@@ -108,4 +108,38 @@ func TestStoreDetectsCorruptionDuringACommit(t *testing.T) {
 			}
 		})
 	}
+}
+
+// countingFile counts the reads of a file.
+type countingFile struct {
+	*os.File
+	reads int
+}
+
+func (f *countingFile) ReadAt(p []byte, at int64) (int, error) {
+	f.reads++
+	return f.File.ReadAt(p, at)
+}
+
+func TestAbsentKeysSeldomReadAPage(t *testing.T) {
+	const keys = 4000
+	s := newTestStore(t)
+	key := func(i int) string { return fmt.Sprintf("%08x", uint32(i)*2654435761) }
+	var writes []keyValue
+	for i := range keys {
+		writes = append(writes, keyValue{[]byte(key(i)), make([]byte, 50+i%100)})
+	}
+	require.NoError(t, s.write(storeBatch{recordsBucket: writes}, randomFill))
+
+	tx, err := s.begin()
+	require.NoError(t, err)
+	defer tx.close()
+	file := &countingFile{File: s.file}
+	tx.lookups[recordsBucket].reader.file = file
+	for i := range keys {
+		value, err := tx.get(recordsBucket, key(keys+i))
+		require.NoError(t, err)
+		require.Nil(t, value)
+	}
+	require.Less(t, file.reads, keys/20)
 }

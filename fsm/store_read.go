@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"fmt"
-	"iter"
 
 	"go.etcd.io/bbolt"
 )
@@ -63,9 +62,9 @@ func (tx *storeTx) close() {
 
 // get returns the value of key, or nil. It is valid until the next call for that bucket.
 func (tx *storeTx) get(bucket int, key string) ([]byte, error) {
+	leaf := tx.root.children[bucket].leafFor([]byte(key))
 	c := &tx.lookups[bucket]
-	c.path = c.path[:0]
-	if found := c.descend(tx.root.children[bucket], []byte(key)); !found {
+	if leaf.filter.excludes([]byte(key)) || !c.descend(leaf, []byte(key)) {
 		return nil, tx.err
 	}
 	_, value := c.next()
@@ -77,19 +76,6 @@ func (tx *storeTx) seek(bucket int, start []byte) *cursor {
 	c := &cursor{tx: tx, reader: tx.store.newReader()}
 	c.descend(tx.root.children[bucket], start)
 	return c
-}
-
-// from iterates over the keys >= start, with their values. Both are valid only until the next iteration.
-func (tx *storeTx) from(bucket int, start string) iter.Seq2[[]byte, []byte] {
-	return func(yield func(key, value []byte) bool) {
-		c := tx.seek(bucket, []byte(start))
-		for {
-			key, value := c.next()
-			if key == nil || !yield(key, value) {
-				return
-			}
-		}
-	}
 }
 
 // cursor reads a bucket in key order.

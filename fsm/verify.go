@@ -57,14 +57,14 @@ type verifier struct {
 
 // verify checks the sessions, the records and the history of all keys, and then the totals.
 func (v *verifier) verify() error {
-	for r := range v.tx.rows(rowRange{}) { // the whole sessions bucket
+	for r := range v.tx.rows(sessionsBucket, rowRange{}) {
 		if err := v.sessions.addSessionRow(&v.meta, r); err != nil {
 			return err
 		}
 		v.sum.addSessionRow(r)
 	}
 
-	for key, value := range v.tx.records("") {
+	for key, value := range v.tx.records(rowRange{}) {
 		if err := v.verifyRecord(key, value); err != nil {
 			return err
 		}
@@ -184,8 +184,9 @@ func (s *stored) maxTTLProblem(now lease.Instant) string {
 // log entry. Each operation must refer to a key that has a record, and their number must match the metadata.
 func (v *verifier) verifyHistory(bucket int) error {
 	var counted uint64
-	for key, value := range v.tx.file.from(bucket, "") {
-		references, failure := decodeReferences(string(value))
+	for r := range v.tx.rows(bucket, rowRange{}) {
+		key := []byte(r.key)
+		references, failure := decodeReferences(string(r.value))
 		if failure != nil {
 			return corruptHistory(key, failure)
 		}
@@ -211,7 +212,7 @@ func (v *verifier) requireRecords(logIndex []byte, references []operationRef) er
 		return nil
 	}
 	for _, ref := range references {
-		record, err := v.tx.file.get(recordsBucket, ref.key)
+		record, err := v.tx.value(recordsBucket, ref.key)
 		if err != nil {
 			return err
 		}

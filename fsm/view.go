@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/internal/state/eventlog"
@@ -67,10 +66,7 @@ func (f *FSM) List(q query.List) (query.ListView, error) {
 // fillList adds the records that q selects to v, until the page is full.
 func fillList(v *query.ListView, tx *readTx, q query.List) error {
 	page := page{maxItems: q.Limit, maxBytes: q.MaxBytes, maxExamined: q.MaxExamined}
-	for key, value := range tx.records(firstKeyOfPage(q.Prefix, q.After)) {
-		if !strings.HasPrefix(key, q.Prefix) {
-			break
-		}
+	for key, value := range tx.records(rowRange{prefix: q.Prefix, start: keyAfter(q.After)}) {
 		selected, err := tx.isSelected(key, value, q.Selection)
 		if err != nil {
 			return err
@@ -100,10 +96,6 @@ func fillList(v *query.ListView, tx *readTx, q query.List) error {
 	}
 	return nil
 }
-
-// firstKeyOfPage returns where the scan for a page begins: after the last key of the previous page, but not
-// before the keys with prefix.
-func firstKeyOfPage(prefix, after string) string { return max(prefix, keyAfter(after)) }
 
 // isSelected reports whether a record passes the filter. Most keys may be free, so it avoids decoding the full record.
 func (tx *readTx) isSelected(key string, value []byte, filter lease.Selection) (bool, error) {
@@ -160,10 +152,7 @@ func (p *page) countSkipped() { p.examined++ }
 func (f *FSM) Idle(q query.Idle) (query.IdleView, error) {
 	view := query.IdleView{Next: q.After}
 	err := f.read(func(tx *readTx) error {
-		for key, value := range tx.records(firstKeyOfPage(q.Prefix, q.After)) {
-			if !strings.HasPrefix(key, q.Prefix) {
-				break
-			}
+		for key, value := range tx.records(rowRange{prefix: q.Prefix, start: keyAfter(q.After)}) {
 			if view.Examined == q.MaxExamined {
 				view.More = true
 				return nil
@@ -224,7 +213,7 @@ var _ eventlog.State = eventLogState{}
 func (s eventLogState) Leases(yield func(eventlog.RecordChange)) (index uint64, now lease.Instant, err error) {
 	err = s.fsm.read(func(tx *readTx) error {
 		index, now = tx.meta.index, tx.meta.now
-		for key, value := range tx.records("") {
+		for key, value := range tx.records(rowRange{}) {
 			record, err := decodeNumbers(key, value)
 			if err != nil {
 				return err

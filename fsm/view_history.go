@@ -49,7 +49,7 @@ type historyPage struct {
 
 // findRecord returns the stored record of key, or nil if there is none.
 func findRecord(tx *readTx, key string) (*stored, error) {
-	value, err := tx.file.get(recordsBucket, key)
+	value, err := tx.value(recordsBucket, key)
 	if value == nil {
 		return nil, err
 	}

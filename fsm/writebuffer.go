@@ -3,6 +3,7 @@ package fsm
 import (
 	"cmp"
 	"fmt"
+	"slices"
 
 	"github.com/hashicorp/raft"
 
@@ -14,7 +15,7 @@ import (
 //
 //	effectsOf     runs the lease rules, and changes no state
 //	applyEffects  puts the changes in the buffer, and "publishes" them: readers see them from then on
-//	commit        writes the changes of many entries to the file
+//	commit        writes the history of many entries to the file, and the rows that are due: see [delayedRows]
 //
 // An entry can change four things, each of which has its own field in the buffer:
 //
@@ -24,14 +25,15 @@ import (
 //	history   past operations, in two buckets: one for renewals, and the "lifecycle" bucket for all others
 
 // writeBuffer collects the changes of several [FSM.ApplyBatch] calls and commits them in one
-// transaction, because a transaction costs far more than a record. Each record is written once, in
-// key order. Invariant: it contains only whole log entries.
+// transaction, because a transaction costs far more than a record. Invariant: it contains only whole log entries.
 type writeBuffer struct {
 	maxEntryVersion uint64 // the highest supported version of entries
 	limits          Limits
 	store           *store
 	file            *storeTx     // reads the state file, which lacks the changes of this buffer
 	view            *appliedView // where applied entries become visible
+
+	delayLimit int // the bytes of delayed rows that the commit leaves
 
 	meta     meta
 	records  recordBuffer
@@ -53,17 +55,16 @@ func (f *FSM) newWriteBuffer(s *stateFile) (*writeBuffer, error) {
 		return nil, err
 	}
 
+	state := &overlay{file: tx, delayed: f.applied.delayed.rows}
 	return &writeBuffer{
 		maxEntryVersion: f.maxEntryVersion,
 		limits:          f.limits,
 		store:           s.store,
 		file:            tx,
 		view:            f.applied,
-		records:         recordBuffer{file: tx, counts: &s.counts, loaded: map[string]*bufferedRecord{}},
-		sessions: sessionBuffer{
-			sessionReader: sessionReader{file: tx, buffered: f.applied.rows},
-			sessionIndex:  s.sessions,
-		},
+		records:         recordBuffer{state: state, counts: &s.counts, loaded: map[string]*bufferedRecord{}},
+		sessions:        sessionBuffer{sessionReader: sessionReader{state}, sessionIndex: s.sessions},
+		delayLimit:      f.limits.delayLimit(s.store.latest.Load().size),
 		history: [2]historyBuffer{
 			{file: tx, bucket: lifecycleBucket, maxTrim: f.limits.TrimEntries},
 			{file: tx, bucket: renewalsBucket, maxTrim: f.limits.TrimEntries},
@@ -72,18 +73,17 @@ func (f *FSM) newWriteBuffer(s *stateFile) (*writeBuffer, error) {
 	}, nil
 }
 
-// rowsPerRecord is about how many rows of the sessions bucket cost as much to flush as one record. They
-// are small and adjacent.
-const rowsPerRecord = 8
+// bytesPerRecord is about how many bytes of delayed rows cost as much to flush as one record.
+const bytesPerRecord = 256
 
 // full reports whether the buffer has to be flushed, because it has too many changes of one kind, or takes too much
 // memory. Changes to the history are of two kinds: added operations, and old ones that were deleted ("trimmed").
 func (b *writeBuffer) full() bool {
 	trimmed := len(b.history[lifecycleBucket].removed) + len(b.history[renewalsBucket].removed)
 	added := len(b.history[lifecycleBucket].added) + len(b.history[renewalsBucket].added)
-	rows := b.sessions.buffered.Len() / rowsPerRecord
-	largest := max(len(b.records.loaded), rows, added, trimmed)
-	memory := b.entryBytes + b.records.bytes + b.sessions.bytes
+	due := (b.view.delayed.bytes - b.delayLimit) / bytesPerRecord
+	largest := max(len(b.records.loaded), due, added, trimmed)
+	memory := b.entryBytes + b.records.bytes
 	return largest >= b.limits.BufferRecords || memory >= b.limits.BufferBytes
 }
 
@@ -165,18 +165,24 @@ func (b *writeBuffer) applyEffects(e effects, size int) (eventlog.AppliedEntry, 
 	return events, nil
 }
 
-// commit ends the read transaction and writes all changes.
+// commit ends the read transaction and writes the history and the delayed rows that are due.
 func (b *writeBuffer) commit() error {
 	b.file.close()
 	batch := storeBatch{
 		lifecycleBucket: b.history[lifecycleBucket].writes(),
 		renewalsBucket:  b.history[renewalsBucket].writes(),
-		recordsBucket:   b.records.writes(),
-		sessionsBucket:  b.sessions.writes(),
+	}
+	due := b.view.delayed.sweep(b.delayLimit)
+	for bucket, rows := range due {
+		batch[bucket] = slices.Grow(batch[bucket], len(rows))
+		for _, r := range rows {
+			batch[bucket] = append(batch[bucket], keyValue{[]byte(r.key), r.value})
+		}
 	}
 	if err := b.store.write(batch, randomFill); err != nil {
 		return fmt.Errorf("committing up to log index %d: %w", b.meta.index, err)
 	}
+	b.view.committed(due)
 	return nil
 }
 

@@ -1,17 +1,17 @@
 package fsm
 
 import (
-	"bytes"
 	"slices"
+	"strings"
 )
 
-// recordBuffer is the part of the [writeBuffer] that holds the records of keys. It collects the changes of many log
-// entries, so that one transaction can write them all to the state file. It implements [priorRecords].
+// recordBuffer is the part of the [writeBuffer] that keeps the decoded records of recently used keys. It implements
+// [priorRecords].
 //
-// For each log entry, the caller reads records with record, changes them with apply, and then calls finishEntry. To
-// commit, it calls writes.
+// For each log entry, the caller reads records with record, changes them with apply, and then publishes the result of
+// finishEntry.
 type recordBuffer struct {
-	file   *storeTx
+	state  *overlay
 	counts *prefixCounts              // the number of keys under each prefix, for quotas
 	loaded map[string]*bufferedRecord // all records that log entries have read or changed
 	// changed are the records that the current entry has changed.
@@ -22,23 +22,12 @@ type recordBuffer struct {
 
 // bufferedRecord is a record that an entry has read or changed.
 type bufferedRecord struct {
-	key     string
+	// row has the encoding of the record as of the last complete entry. Readers share the value, so it is replaced and
+	// never modified.
+	row
 	current *stored // the decoded record, with all changes so far; nil if the key has no record
-	// value is the encoding of the record as of the last complete entry, or nil if there was no record. Readers share
-	// it, so it is replaced and never modified.
-	value  []byte
-	state  recordState
-	inFile bool // the state file has a record of key
+	changed bool    // by the current entry, so value is outdated
 }
-
-// recordState says how far the latest change of a [bufferedRecord] has come.
-type recordState byte
-
-const (
-	recordClean   recordState = iota // only read
-	recordChanged                    // changed by the current entry, so value is outdated
-	recordEncoded                    // changed by an earlier entry, and ready to be committed
-)
 
 // record returns the current record of key, or nil.
 func (b *recordBuffer) record(key string) (*stored, error) {
@@ -49,17 +38,18 @@ func (b *recordBuffer) record(key string) (*stored, error) {
 	return r.current, nil
 }
 
-// load returns the buffered record of key. The first call for a key reads it from the state file.
+// load returns the buffered record of key. The first call for a key reads it from the state.
 func (b *recordBuffer) load(key string) (*bufferedRecord, error) {
 	if r, ok := b.loaded[key]; ok {
 		return r, nil
 	}
-	value, err := b.file.get(recordsBucket, key)
+	value, err := b.state.value(recordsBucket, key)
 	if err != nil {
 		return nil, err
 	}
 
-	r := &bufferedRecord{key: key, value: slices.Clone(value), inFile: value != nil}
+	// Without a copy, a delayed row would keep its whole log entry in memory.
+	r := &bufferedRecord{key: strings.Clone(key), value: slices.Clone(value)}
 	if r.value != nil {
 		r.current, err = decodeRecord(key, string(r.value))
 		if err != nil {
@@ -80,8 +70,8 @@ func (b *recordBuffer) apply(c change) (replacedBytes int, err error) {
 	}
 	b.counts.update(c)
 	r.current = c.after
-	if r.state != recordChanged {
-		r.state = recordChanged
+	if !r.changed {
+		r.changed = true
 		b.changed = append(b.changed, r)
 	}
 	return len(r.value), nil
@@ -98,7 +88,7 @@ func (b *recordBuffer) finishEntry(sum *hashSum) []*bufferedRecord {
 	for _, r := range changed {
 		sum.subtract(valueHash(r.key, r.value))
 		b.bytes -= len(r.value)
-		r.state = recordEncoded
+		r.changed = false
 		if r.current == nil { // deleted
 			r.value = nil
 			continue
@@ -109,16 +99,4 @@ func (b *recordBuffer) finishEntry(sum *hashSum) []*bufferedRecord {
 		sum.add(valueHash(r.key, r.value))
 	}
 	return changed
-}
-
-// writes returns the changes to the state file, in key order.
-func (b *recordBuffer) writes() []keyValue {
-	writes := make([]keyValue, 0, len(b.loaded))
-	for _, r := range b.loaded {
-		if r.state != recordClean {
-			writes = append(writes, keyValue{[]byte(r.key), r.value})
-		}
-	}
-	slices.SortFunc(writes, func(a, b keyValue) int { return bytes.Compare(a.key, b.key) })
-	return writes
 }

@@ -22,7 +22,6 @@ type sessionBuffer struct {
 	*sessionIndex
 
 	changedRows []row  // the rows that the current entry has written or deleted
-	bytes       int    // the approximate memory of the buffered rows
 	scratch     []byte // reused to encode each session
 }
 
@@ -45,14 +44,6 @@ func (b *sessionBuffer) finishEntry() []row {
 	changed := b.changedRows
 	b.changedRows = b.changedRows[:0]
 	return changed
-}
-
-// writes returns the changes to the state file, in key order.
-func (b *sessionBuffer) writes() (writes []keyValue) {
-	for r := range b.sessionReader.buffered.Scan {
-		writes = append(writes, keyValue{[]byte(r.key), r.value})
-	}
-	return writes
 }
 
 // moveAttachment updates the rows that list the leases of each session, if c attaches a lease to a session or detaches
@@ -83,7 +74,6 @@ func keyOnlyRow(key string) row { return row{key: key, value: []byte{}} }
 func (b *sessionBuffer) putRow(r row, sum *hashSum) {
 	sum.add(valueHash(r.key, r.value))
 	b.changedRows = append(b.changedRows, r)
-	b.bytes += len(r.value)
 }
 
 // set replaces the row of session s. If s has expired, it writes a tombstone instead, or nothing if no lease or

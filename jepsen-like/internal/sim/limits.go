@@ -94,6 +94,7 @@ func drawStateLimits(random *rand.Rand) fsm.Limits {
 	l := fsm.DefaultLimits()
 	maybeLower(random, &l.BufferRecords, 1, 4)
 	maybeLower(random, &l.BufferBytes, 1<<10)
+	maybeLower(random, &l.DelayedBytes, 1, 512, 4<<10) // matters only with a low BufferRecords
 	maybeLower(random, &l.MmapBytes, 32<<10)
 	maybeLower(random, &l.LoadBytes, 1<<10, 8<<10)
 	maybeLower(random, &l.HistoryExamined, 16, 100)

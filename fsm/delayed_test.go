@@ -1,0 +1,111 @@
+package fsm_test
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/fsm"
+	"github.com/leasenode/leasenode/internal/protocol"
+	"github.com/leasenode/leasenode/internal/state/query"
+	"github.com/leasenode/leasenode/lease"
+)
+
+func hashedKey(i int) string { return fmt.Sprintf("t%d/%.16x", i%3, sha256.Sum256(fmt.Append(nil, i))) }
+
+// delayingMachine flushes after that many records, and delays up to delayedBytes.
+func delayingMachine(t *testing.T, records, delayedBytes int) *machine {
+	limits := fsm.DefaultLimits()
+	limits.BufferRecords, limits.DelayedBytes = records, delayedBytes
+	m := newMachineWith(t, fsm.Config{Limits: limits})
+	m.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime, Settings: fsm.Settings{HistoryOperations: 100}}))
+	return m
+}
+
+// drawChange returns a mutation of one of 300 keys, which differ in length. current is the state before it.
+func drawChange(r *rand.Rand, current *machine, session lease.SessionID) protocol.Mutation {
+	i := r.IntN(300)
+	key := hashedKey(i) + strings.Repeat("k", i%7*i%200)
+	epoch := current.get(key).Record.Epoch
+	switch r.IntN(6) {
+	case 0:
+		return release(key, "x", epoch)
+	case 1:
+		return retire(key, lease.RetireFree, "")
+	case 2:
+		return inSession(session, renew(key, "x", epoch, time.Hour))
+	}
+	m := acquire(key, "x", "", time.Hour)
+	m.Attributes = map[string]string{"a": strings.Repeat("v", 1<<r.IntN(12))}
+	m.Quota = &protocol.PrefixQuota{Prefix: key[:3+r.IntN(2)], Keys: uint64(3 + r.IntN(100))}
+	return m
+}
+
+// One machine writes every row with its flush, and the other delays many. Nothing may tell them apart, also after both
+// have restored a snapshot over rows that were delayed.
+func TestDelayedRowsChangeNoResult(t *testing.T) {
+	r := rand.New(rand.NewPCG(1, 2))
+	prompt, delaying := delayingMachine(t, 1, 1), delayingMachine(t, 4, 20<<10)
+	both := func(name string, call func(*machine) (any, error)) {
+		want, err := call(prompt)
+		require.NoError(t, err, name)
+		got, err := call(delaying)
+		require.NoError(t, err, name)
+		require.Equal(t, want, got, name)
+	}
+	apply := func(mutations ...protocol.Mutation) {
+		both("apply", func(m *machine) (any, error) { return m.do(mutations...), nil })
+	}
+	const session = 1
+	apply(openSession("x", time.Hour))
+
+	var earlier []byte
+	mostDelayed := 0
+	for round := range 200 {
+		apply(mutationsFor(1+r.IntN(12), func(int) protocol.Mutation { return drawChange(r, prompt, session) })...)
+		mostDelayed = max(mostDelayed, delaying.Uncommitted())
+		key := drawChange(r, prompt, session).Key
+		both("get", func(m *machine) (any, error) { return m.Get(key) })
+		both("attached", func(m *machine) (any, error) { return m.attachedKeys(session), nil })
+		if round%10 != 0 { // the other reads flush
+			continue
+		}
+		both("list", func(m *machine) (any, error) { return m.List(query.List{Prefix: key[:2], After: key, Limit: 30}) })
+		both("idle", func(m *machine) (any, error) { return m.Idle(query.Idle{Now: instant(0), MaxExamined: 200}) })
+		both("history", func(m *machine) (any, error) { return m.history("", 40), nil })
+		both("verify", func(m *machine) (any, error) { return m.Verify() })
+		both("snapshot", func(m *machine) (any, error) { return m.snapshot(), nil })
+		switch round {
+		case 50:
+			earlier = prompt.snapshot()
+		case 100:
+			require.Positive(t, delaying.Uncommitted())
+			both("restore", func(m *machine) (any, error) { return nil, m.restore(earlier) })
+		}
+	}
+	require.Greater(t, mostDelayed, 20)
+}
+
+// Without the delay, nearly each of these acquires would rewrite a page.
+func TestHashedKeysSharePagesWithinTheLimit(t *testing.T) {
+	const keys, perEntry, limit = 20_000, 50, 512 << 10
+	m := delayingMachine(t, 100, limit)
+	pages := 0
+	for first := 0; first < keys; first += perEntry {
+		before := m.WrittenPages()
+		m.do(mutationsFor(perEntry, func(i int) protocol.Mutation { return acquire(hashedKey(first+i), "x", "", time.Hour) })...)
+		written := m.WrittenPages().Without(before)
+		require.Less(t, written, 100+perEntry, "pages of one flush")
+		require.LessOrEqual(t, m.DelayedBytes(), limit+100*256)
+		if first >= keys/2 {
+			pages += written
+		}
+	}
+	require.Less(t, pages, keys/2/3)
+	require.Greater(t, m.DelayedBytes(), limit/2)
+}
