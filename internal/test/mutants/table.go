@@ -47,6 +47,8 @@ func Table() []Mutant {
 		shortMargins(),
 		lockDeadlines(),
 		overlappedWrites(),
+		delayedRows(),
+		commitNotices(),
 		guards(),
 		owners(),
 	)

@@ -67,6 +67,7 @@ type Node struct {
 	cfg       Config
 	ctx       context.Context
 	filter    *rpcFilter
+	notifier  *commitNotifier
 	stores    *overlappedStores
 	snapshots *snapshotStore
 	// snapshotting is a semaphore that is held while a snapshot is taken or received.
@@ -96,16 +97,20 @@ func New(ctx context.Context, cfg Config) (*Node, error) {
 		return nil, errors.Join(fmt.Errorf("read the log: %w", err), cfg.Transport.Close())
 	}
 
-	machine := &durableFSM{BatchingFSM: configurationFSM{cfg.FSM, n.Committed, &n.delivered}, stores: n.stores}
-
 	cfg.Transport.SetTermFunc(n.activeTerm)
 	transport := n.wrapTransport(log)
-	n.Raft, err = raft.NewRaft(cfg.Raft, machine, log, n.stores, n.snapshots, transport)
+	// durableFSM comes first, so that no notice includes an entry that is still being written.
+	machine := &durableFSM{
+		BatchingFSM: notifyingFSM{configurationFSM{cfg.FSM, n.Committed, &n.delivered}, n.notifier},
+		stores:      n.stores,
+	}
+	n.Raft, err = raft.NewRaft(cfg.Raft, machine, notifyingLog{log, n.notifier}, n.stores, n.snapshots, transport)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("start raft: %w", err), transport.Close())
 	}
 
 	close(n.started)
+	n.notifier.start()
 	n.filter.start(n.rewriteRequest, n.receiveSnapshot)
 	return n, nil
 }
@@ -133,9 +138,11 @@ func (n *Node) wrapTransport(log *configurationLog) Transport {
 	n.Acks = newAckTracker(t)
 	t = &appendLimiter{Transport: n.Acks, maxBytes: n.cfg.Limits.AppendBytes}
 
-	// commitLimiter can lower a request's commit index. It must run before idleFilter, which drops the requests that
+	// commitLimiter can lower a request's commit index. It must run before commitNotifier, which drops the requests that
 	// tell a follower nothing new, and so needs the index that is really sent.
-	t = &idleFilter{Transport: t, repeatAfter: n.cfg.Raft.ElectionTimeout / repeatsPerTimeout}
+	repeatAfter := n.cfg.Raft.ElectionTimeout / repeatsPerTimeout
+	n.notifier = newCommitNotifier(t, termGuard{n.cfg.Transport, n}, repeatAfter)
+	t = n.notifier
 	t = commitLimiter{t, n.stores}
 
 	t = voteRequester{t, n.cfg.Abstain} // retries vote requests, or drops them while the node abstains
@@ -154,6 +161,7 @@ func (n *Node) Close() error {
 	// raft waits for its outgoing requests before it closes the transport, so a frozen peer would delay the shutdown
 	// (RW30 in docs/internals/raft-workarounds.md).
 	n.cfg.Transport.CancelRequests()
+	n.notifier.stop()
 	return shutdown.Error()
 }
 

@@ -165,7 +165,7 @@ func (f *durableFSM) Snapshot() (raft.FSMSnapshot, error) {
 }
 
 // commitLimiter keeps the commit index of outgoing requests below the pending write. Followers learn the
-// rest from the next request, which raft sends after CommitTimeout if there are no new entries.
+// rest from the next request, or from the [commitNotifier].
 type commitLimiter struct {
 	Transport
 	stores *overlappedStores
