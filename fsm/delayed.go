@@ -8,6 +8,8 @@ package fsm
 type delayedRows struct {
 	rows  rowsByBucket // those of the history stay empty, because it is written in order anyway
 	bytes int          // the approximate memory of rows
+	// urgent has those of the rows that the next flush writes in any case: see [row.isUrgent].
+	urgent rowsByBucket
 
 	// The sweep continues at this key of this bucket.
 	bucket int
@@ -16,7 +18,7 @@ type delayedRows struct {
 
 func newDelayedRows() (d delayedRows) {
 	for bucket := range d.rows {
-		d.rows[bucket] = newRows()
+		d.rows[bucket], d.urgent[bucket] = newRows(), newRows()
 	}
 	return d
 }
@@ -26,17 +28,37 @@ const rowOverhead = 64
 
 func (r row) bytes() int { return len(r.key) + len(r.value) + rowOverhead }
 
+// isUrgent reports whether delaying r would cost more than it saves. A large row shares its page with few others, but
+// would push many out. A deleted row would slow down every scan that steps over it.
+func (r row) isUrgent() bool { return !r.exists() || r.bytes() > 1<<10 }
+
+func (d *delayedRows) urgentRows() int {
+	return d.urgent[recordsBucket].Len() + d.urgent[sessionsBucket].Len()
+}
+
 // set adds or replaces a row. It keeps the key and the value, so they must not be parts of something larger.
 func (d *delayedRows) set(bucket int, r row) {
 	d.bytes += r.bytes()
 	if old, replaced := d.rows[bucket].Set(r); replaced {
 		d.bytes -= old.bytes()
 	}
+	if r.isUrgent() {
+		d.urgent[bucket].Set(r)
+	} else {
+		d.urgent[bucket].Delete(r)
+	}
 }
 
-// sweep returns the next rows, as many as must be written to leave at most limit bytes. They stay until remove.
+// sweep returns the urgent rows, and as many of the next ones as must be written to leave at most limit bytes. They all
+// stay until remove.
 func (d *delayedRows) sweep(limit int) (due [bucketCount][]row) {
 	excess := d.bytes - limit
+	for bucket, urgent := range d.urgent {
+		for r := range urgent.Scan {
+			due[bucket] = append(due[bucket], r)
+			excess -= r.bytes()
+		}
+	}
 	for excess > 0 {
 		bucket, start := d.bucket, d.key
 		d.bucket, d.key = (bucket+1)%bucketCount, ""
@@ -45,8 +67,10 @@ func (d *delayedRows) sweep(limit int) (due [bucketCount][]row) {
 				d.bucket, d.key = bucket, r.key
 				return false
 			}
-			due[bucket] = append(due[bucket], r)
-			excess -= r.bytes()
+			if !r.isUrgent() {
+				due[bucket] = append(due[bucket], r)
+				excess -= r.bytes()
+			}
 			return true
 		})
 	}
@@ -60,6 +84,7 @@ func (d *delayedRows) remove(written [bucketCount][]row) {
 			d.rows[bucket].Delete(r)
 			d.bytes -= r.bytes()
 		}
+		d.urgent[bucket] = newRows()
 	}
 }
 

@@ -109,3 +109,26 @@ func TestHashedKeysSharePagesWithinTheLimit(t *testing.T) {
 	require.Less(t, pages, keys/2/3)
 	require.Greater(t, m.DelayedBytes(), limit/2)
 }
+
+// A large row would push out many small ones, each on another page. A deletion would slow down every scan over it.
+func TestLargeRowsAndDeletionsAreNotDelayed(t *testing.T) {
+	const keys, perEntry = 5000, 50
+	m := delayingMachine(t, perEntry, 128<<10)
+	for first := 0; first < keys; first += perEntry {
+		m.do(mutationsFor(perEntry, func(i int) protocol.Mutation { return acquire(hashedKey(first+i), "x", "", time.Second) })...)
+	}
+	delayed := m.Uncommitted()
+	require.Greater(t, delayed, 4*perEntry)
+
+	m.do(mutationsFor(perEntry, func(i int) protocol.Mutation {
+		large := acquire(hashedKey(keys+i), "x", "", time.Second)
+		large.Attributes = map[string]string{"a": strings.Repeat("v", 1100+50*i)}
+		return large
+	})...)
+	require.Equal(t, delayed, m.Uncommitted(), "after large records")
+
+	m.since += time.Minute
+	m.do(mutationsFor(perEntry, func(i int) protocol.Mutation { return retire(hashedKey(i), lease.RetireFree, "") })...)
+	require.EqualValues(t, keys, m.Keys())
+	require.Zero(t, m.DelayedDeletions())
+}

@@ -228,3 +228,13 @@ func (p Pages) Without(earlier Pages) (n int) {
 	}
 	return n
 }
+
+// DelayedDeletions returns how many records are deleted, but not in the state file.
+func (f *FSM) DelayedDeletions() (n int) {
+	for r := range f.applied.delayed.rows[recordsBucket].Scan {
+		if !r.exists() {
+			n++
+		}
+	}
+	return n
+}

@@ -43,8 +43,8 @@ type Config struct {
 // Apply, ApplyBatch, Snapshot and Restore, one at a time; all other methods are safe for
 // concurrent use.
 //
-// An applied entry first changes only the write buffer, in memory, and readers see it through f.applied. The
-// buffer is flushed to the state file later. Restoring a snapshot replaces that file with a new one while
+// An applied entry first changes only memory, and readers see it through f.applied. Its changes reach the state
+// file with some later flush of the write buffer. Restoring a snapshot replaces that file with a new one while
 // readers may still use the old one. So files are reference-counted: see [FSM.acquireFile].
 type FSM struct {
 	dir             string
@@ -56,7 +56,7 @@ type FSM struct {
 	// writeMu is held while the state is changed.
 	writeMu      sync.Mutex
 	filesCreated int // state files created so far; guarded by writeMu
-	// buffer has applied changes that are not in the state file yet; nil if there are none.
+	// buffer has applied the entries since the last flush; nil if there are none.
 	// Guarded by writeMu.
 	buffer *writeBuffer
 	// restoredIndex is the index of the last entry in the restored snapshot. Guarded by writeMu.
@@ -315,7 +315,7 @@ func (f *FSM) openBuffer() (*writeBuffer, error) {
 	return f.buffer, err
 }
 
-// flushLocked writes the write buffer to the state file. The caller holds writeMu.
+// flushLocked commits the write buffer. Rows that are not due stay in f.applied. The caller holds writeMu.
 func (f *FSM) flushLocked() error {
 	b := f.buffer
 	if b == nil {

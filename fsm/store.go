@@ -111,7 +111,7 @@ func checkTxID(tx *bbolt.Tx, want int) error {
 // write commits batch. recordFill is loadFill or randomFill, depending on the order in which keys arrive. If
 // bbolt has to enlarge its memory mapping, write waits for all read transactions. After an error it must not be
 // called again.
-func (s *store) write(batch storeBatch, recordFill float64) error {
+func (s *store) write(batch storeBatch, recordFill float64) (err error) {
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()
 	tx, err := s.db.Begin(true)
@@ -129,15 +129,9 @@ func (s *store) write(batch storeBatch, recordFill float64) error {
 	if err := verifier.verifyBatch(old.root, batch); err != nil {
 		return err
 	}
-	if err := batch.commit(tx, recordFill); err != nil {
-		return err
-	}
-	return s.publish(txID, old.root)
-}
 
-// commit applies b to tx. A page can become corrupt after it was verified, so bbolt can still panic or access
-// invalid memory. commit turns both into an error.
-func (b storeBatch) commit(tx *bbolt.Tx, recordFill float64) (err error) {
+	// A page can become corrupt after it was verified, or before it has a checksum. Parsing it can then panic, or access
+	// invalid memory.
 	previous := debug.SetPanicOnFault(true)
 	defer debug.SetPanicOnFault(previous)
 	defer func() {
@@ -145,7 +139,14 @@ func (b storeBatch) commit(tx *bbolt.Tx, recordFill float64) (err error) {
 			err = &CorruptStateError{Where: "bbolt page", Problem: fmt.Sprint(fault)}
 		}
 	}()
+	if err := batch.commit(tx, recordFill); err != nil {
+		return err
+	}
+	return s.publish(txID, old.root)
+}
 
+// commit applies b to tx.
+func (b storeBatch) commit(tx *bbolt.Tx, recordFill float64) (err error) {
 	for bucket, writes := range b {
 		to := tx.Bucket([]byte{byte(bucket)})
 		to.FillPercent = appendFill

@@ -24,8 +24,8 @@ import (
 //	sessions  the rows that describe sessions and their leases
 //	history   past operations, in two buckets: one for renewals, and the "lifecycle" bucket for all others
 
-// writeBuffer collects the changes of several [FSM.ApplyBatch] calls and commits them in one
-// transaction, because a transaction costs far more than a record. Invariant: it contains only whole log entries.
+// writeBuffer applies the entries of several [FSM.ApplyBatch] calls between two transactions, because a transaction
+// costs far more than a record. Invariant: it contains only whole log entries.
 type writeBuffer struct {
 	maxEntryVersion uint64 // the highest supported version of entries
 	limits          Limits
@@ -73,8 +73,9 @@ func (f *FSM) newWriteBuffer(s *stateFile) (*writeBuffer, error) {
 	}, nil
 }
 
-// bytesPerRecord is about how many bytes of delayed rows cost as much to flush as one record.
-const bytesPerRecord = 256
+// These are about how many bytes of delayed rows, and how many rows of the sessions bucket, cost as much to flush as
+// one record. Both are adjacent.
+const bytesPerRecord, rowsPerRecord = 256, 8
 
 // full reports whether the buffer has to be flushed, because it has too many changes of one kind, or takes too much
 // memory. Changes to the history are of two kinds: added operations, and old ones that were deleted ("trimmed").
@@ -82,7 +83,7 @@ func (b *writeBuffer) full() bool {
 	trimmed := len(b.history[lifecycleBucket].removed) + len(b.history[renewalsBucket].removed)
 	added := len(b.history[lifecycleBucket].added) + len(b.history[renewalsBucket].added)
 	due := (b.view.delayed.bytes - b.delayLimit) / bytesPerRecord
-	largest := max(len(b.records.loaded), due, added, trimmed)
+	largest := max(len(b.records.loaded), due, b.view.delayed.urgentRows()/rowsPerRecord, added, trimmed)
 	memory := b.entryBytes + b.records.bytes
 	return largest >= b.limits.BufferRecords || memory >= b.limits.BufferBytes
 }

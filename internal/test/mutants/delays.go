@@ -15,6 +15,10 @@ func delayedRows() []Mutant {
 			{"restore-keeps-delayed-rows", "appliedview.go", "\tv.delayed = newDelayedRows()\n", ""},
 			{"due-deletion-not-written", "writebuffer.go", "range rows {\n", "range rows {\nif !r.exists() { continue }\n"},
 		}),
+		guardsOf(pkg, "TestLargeRowsAndDeletionsAreNotDelayed", "no delayed row slows down a flush or a scan", []guard{
+			{"deletion-is-delayed", "delayed.go", "!r.exists() || ", ""},
+			{"large-row-is-delayed", "delayed.go", " || r.bytes() > 1<<10", ""},
+		}),
 		guardsOf(pkg, "TestStoreAgreesWithAMap", "the filter of a leaf excludes no key that exists", []guard{
 			{"filter-lacks-last-key", "leaffilter.go", "range leaf.count() {", "range leaf.count() - 1 {"},
 		}),
@@ -36,7 +40,7 @@ func commitNotices() []Mutant {
 				"raft.NewRaft(cfg.Raft, machine, ", "raft.NewRaft(cfg.Raft, notifyingFSM{machine, n.notifier}, ",
 			},
 		}),
-		guardsOf(pkg, "TestFormerLeaderSendsNoNotice", "a notice commits only entries of the sender's own log as the leader", []guard{
+		guardsOf(pkg, "TestNoticeOmitsEntriesOfALaterTerm", "a notice commits only entries of the sender's own log as the leader", []guard{
 			{"former-leader-sends-notice", "notice.go", " && a.notice.Term == t.appliedTerm", ""},
 		}),
 		guardsOf(pkg, "TestBusyLeaderSendsNoNotices", "under load, the next entry carries the commit index", []guard{
