@@ -122,7 +122,7 @@ func TestNoticeFollowsTheLaterOfCommitAndResponse(t *testing.T) {
 }
 
 // The follower has entry 1 of term 7, which was never committed. This node now applies another, from its successor.
-func TestFormerLeaderSendsNoNotice(t *testing.T) {
+func TestNoticeOmitsEntriesOfALaterTerm(t *testing.T) {
 	withNotifier(t, func(r *noticeRig) {
 		r.replicate("b", r.store())
 		r.notifier.appending(1)
