@@ -3,7 +3,7 @@ package main
 import (
 	"context"
 	"crypto/rand"
-	"fmt"
+	"encoding/hex"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,9 +21,8 @@ const benchOwner = "leasenode-bench"
 // bench is one run of the bench command.
 type bench struct {
 	cluster clusterClient
-	plan    benchPlan    // the command's flags
-	prefix  string       // of all keys of this run
-	keys    atomic.Int64 // number of keys used so far
+	plan    benchPlan // the command's flags
+	prefix  string    // of all keys of this run
 }
 
 func newBench(c clusterClient, plan benchPlan) *bench {
@@ -83,9 +82,11 @@ func (b *bench) prepare(ctx context.Context, n int) ([]lease.Record, error) {
 func (b *bench) acquire(ctx context.Context) (lease.Record, error) {
 	ctx, cancel := context.WithTimeout(ctx, b.plan.timeout)
 	defer cancel()
-	number := b.keys.Add(1)
+	// Like a tenant's key, it ends in 128 random bits. Keys that count up would be cheaper to store.
+	var id [16]byte
+	_, _ = rand.Read(id[:]) // never fails
 	result, err := b.cluster.Acquire(ctx, lease.AcquireRequest{
-		Key:       fmt.Sprintf("%s%d", b.prefix, number),
+		Key:       b.prefix + hex.EncodeToString(id[:]),
 		Owner:     benchOwner,
 		TTL:       b.plan.ttl,
 		RequestID: rand.Text(),
