@@ -1,4 +1,4 @@
-// Package client implements acquire, renew and handoff for each system as a
+// Package client implements acquire, renew, read, watch and handoff for each system as a
 // [measure.Call], using the system's usual client library with default settings.
 //
 // For etcd it covers both common patterns: a lease per key, which is equivalent to leasenode's, and
@@ -9,7 +9,10 @@ package client
 
 import (
 	"crypto/rand"
+	"crypto/sha256"
+	"encoding/hex"
 	"fmt"
+	"strconv"
 	"sync/atomic"
 	"time"
 )
@@ -29,10 +32,23 @@ func owner(caller int) string { return fmt.Sprintf("owner-%d", caller) }
 
 // keys generates keys that no other workload uses. It is safe for concurrent use.
 type keys struct {
-	prefix string
-	made   atomic.Int64
+	prefix  string
+	ordered bool
+	made    atomic.Int64
 }
 
-func newKeys() *keys { return &keys{prefix: "bench-" + rand.Text()[:10] + "/"} }
+func newKeys(ordered bool) *keys {
+	return &keys{prefix: "bench-" + rand.Text()[:10] + "/", ordered: ordered}
+}
 
-func (k *keys) next() string { return fmt.Sprintf("%s%d", k.prefix, k.made.Add(1)) }
+func (k *keys) next() string { return k.numbered(k.made.Add(1)) }
+
+// numbered returns key n. Unless the keys are ordered, it ends in a hash of 128 bits, as a tenant's key does.
+func (k *keys) numbered(n int64) string {
+	number := strconv.FormatInt(n, 10)
+	if k.ordered {
+		return k.prefix + number
+	}
+	hash := sha256.Sum256([]byte(number))
+	return k.prefix + hex.EncodeToString(hash[:16])
+}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -19,6 +20,8 @@ import (
 type Etcd struct {
 	clients []*clientv3.Client
 	keys    *keys
+	// watchedLease has the keys that are acquired for [Watchers].
+	watchedLease clientv3.LeaseID
 }
 
 // Owned is an etcd key and its lease.
@@ -34,7 +37,7 @@ var (
 
 // DialEtcd creates the given number of clients.
 func DialEtcd(target Target, clients int) (*Etcd, error) {
-	e := &Etcd{keys: newKeys()}
+	e := &Etcd{keys: newKeys(target.OrderedKeys)}
 	for range clients {
 		client, err := target.Etcd()
 		if err != nil {
@@ -91,20 +94,57 @@ func (e *Etcd) commit(ctx context.Context, caller int, errIfFalse error, compari
 	return err
 }
 
-// AcquireShared takes distinct keys with one Txn each, on one lease for each client.
-func (e *Etcd) AcquireShared(ctx context.Context) (measure.Call, error) {
-	leases := make([]clientv3.LeaseID, len(e.clients))
-	for i, client := range e.clients {
-		granted, err := client.Grant(ctx, int64(ttl/time.Second))
+// grant returns n new leases.
+func (e *Etcd) grant(ctx context.Context, n int) ([]clientv3.LeaseID, error) {
+	return createAll(ctx, n, n, func(ctx context.Context, caller int) (clientv3.LeaseID, error) {
+		granted, err := e.clientOf(caller).Grant(ctx, int64(ttl/time.Second))
 		if err != nil {
-			return nil, fmt.Errorf("grant a lease for many keys: %w", err)
+			return 0, fmt.Errorf("grant a lease for many keys: %w", err)
 		}
-		leases[i] = granted.ID
-	}
+		return granted.ID, nil
+	})
+}
+
+// sharing returns a function that creates a new key, on the caller's one of that many leases.
+func (e *Etcd) sharing(ctx context.Context, leases int) (func(context.Context, int) (Owned, error), error) {
+	granted, err := e.grant(ctx, leases)
+	return func(ctx context.Context, caller int) (Owned, error) {
+		owned := Owned{Key: e.keys.next(), Lease: granted[caller%leases]}
+		return owned, e.createKey(ctx, caller, owned)
+	}, err
+}
+
+// AcquireShared takes distinct keys with one Txn each. The callers share that many leases.
+func (e *Etcd) AcquireShared(ctx context.Context, leases int) (measure.Call, error) {
+	acquire, err := e.sharing(ctx, leases)
 	return func(ctx context.Context, caller int) error {
-		owned := Owned{Key: e.keys.next(), Lease: leases[caller%len(leases)]}
-		return e.createKey(ctx, caller, owned)
-	}, nil
+		_, err := acquire(ctx, caller)
+		return err
+	}, err
+}
+
+// Fill acquires n more keys, with a lease for each of its callers.
+func (e *Etcd) Fill(ctx context.Context, n int) ([]Owned, error) {
+	acquire, err := e.sharing(ctx, preparers)
+	if err != nil {
+		return nil, err
+	}
+	return createAll(ctx, preparers, n, acquire)
+}
+
+// ContinueKeys makes e acquire its keys among those of other.
+func (e *Etcd) ContinueKeys(other *Etcd) { e.keys = other.keys }
+
+// Read acquires a key per caller. Each call reads it, linearizably.
+func (e *Etcd) Read(ctx context.Context, callers int) (measure.Call, error) {
+	owned, err := createAll(ctx, callers, callers, e.acquire)
+	return func(ctx context.Context, caller int) error {
+		result, err := e.clientOf(caller).Get(ctx, owned[caller].Key)
+		if err == nil && len(result.Kvs) == 0 {
+			err = errLost
+		}
+		return err
+	}, err
 }
 
 // Renew acquires a key per caller. Each call rewrites the key if the caller still owns it. Unlike
@@ -115,12 +155,22 @@ func (e *Etcd) Renew(ctx context.Context, callers int) (measure.Call, error) {
 		return nil, err
 	}
 	return func(ctx context.Context, caller int) error {
-		key := owned[caller].Key
-		own := owner(caller)
-		return e.commit(ctx, caller, errLost,
-			clientv3.Compare(clientv3.Value(key), "=", own),
-			clientv3.OpPut(key, own, clientv3.WithLease(owned[caller].Lease)))
+		return e.renew(ctx, caller, owned[caller], owner(caller))
 	}, nil
+}
+
+// RenewAny is like [Etcd.Renew] for a random key from [Etcd.Fill].
+func (e *Etcd) RenewAny(filled []Owned) measure.Call {
+	return func(ctx context.Context, caller int) error {
+		i := rand.IntN(len(filled))
+		return e.renew(ctx, caller, filled[i], owner(i%preparers))
+	}
+}
+
+func (e *Etcd) renew(ctx context.Context, caller int, owned Owned, owner string) error {
+	return e.commit(ctx, caller, errLost,
+		clientv3.Compare(clientv3.Value(owned.Key), "=", owner),
+		clientv3.OpPut(owned.Key, owner, clientv3.WithLease(owned.Lease)))
 }
 
 // KeepAlive acquires a key per caller. Each call sends one keepalive, which is not durable.

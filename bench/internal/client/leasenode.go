@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"sync"
 	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/measure"
 	"github.com/leasenode/leasenode/holder/client"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
 )
@@ -23,7 +25,7 @@ type Leasenode struct {
 
 // DialLeasenode creates the given number of clients.
 func DialLeasenode(target Target, clients int) (*Leasenode, error) {
-	l := &Leasenode{keys: newKeys()}
+	l := &Leasenode{keys: newKeys(target.OrderedKeys)}
 	for range clients {
 		client, err := target.Leasenode()
 		if err != nil {
@@ -63,9 +65,53 @@ func (l *Leasenode) Acquire() measure.Call {
 func (l *Leasenode) Prefix() string { return l.keys.prefix }
 
 // Fill acquires n more keys.
-func (l *Leasenode) Fill(ctx context.Context, n int) error {
-	_, err := l.prepare(ctx, preparers, n)
-	return err
+func (l *Leasenode) Fill(ctx context.Context, n int) ([]lease.Record, error) {
+	return l.prepare(ctx, preparers, n)
+}
+
+// ContinueKeys makes l acquire its keys among those of other.
+func (l *Leasenode) ContinueKeys(other *Leasenode) { l.keys = other.keys }
+
+// Read acquires a key for each caller. Each call reads it, linearizably.
+func (l *Leasenode) Read(ctx context.Context, callers int) (measure.Call, error) {
+	records, err := l.prepare(ctx, callers, callers)
+	return func(ctx context.Context, caller int) error {
+		result, err := l.clientOf(caller).Get(ctx, lease.GetRequest{Key: records[caller].Key})
+		if err == nil && result.Record.Epoch != records[caller].Epoch {
+			err = errLost
+		}
+		return err
+	}, err
+}
+
+// AwaitState returns when the node at addr has applied everything that was committed before the call.
+func AwaitState(ctx context.Context, target Target, addr string) (err error) {
+	node, err := target.Only(addr).Leasenode(client.WithFixedEndpoints())
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, node.Close()) }()
+	marker := lease.AcquireRequest{Key: newKeys(target.OrderedKeys).next(), Owner: owner(0), TTL: ttl}
+	if _, err := node.Acquire(ctx, marker); err != nil {
+		return err
+	}
+	for {
+		result, err := node.Get(ctx, lease.GetRequest{Key: marker.Key, Consistency: lease.Stale})
+		if err == nil && result.Record.Epoch > 0 {
+			return nil
+		}
+		if !wakeup.Sleep(ctx, 10*time.Millisecond) {
+			return errors.Join(err, context.Cause(ctx))
+		}
+	}
+}
+
+// RenewAny renews a random one of records with each call.
+func (l *Leasenode) RenewAny(records []lease.Record) measure.Call {
+	return func(ctx context.Context, caller int) error {
+		_, err := l.clientOf(caller).Renew(ctx, renewal(records[rand.IntN(len(records))]))
+		return err
+	}
 }
 
 // Renew acquires a key for each caller, and renews it with one call each time.

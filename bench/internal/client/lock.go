@@ -38,7 +38,7 @@ func LockLeasenode(ctx context.Context, target Target) (Lock, error) {
 		h.Close()
 		return client.Close()
 	}
-	held, err := h.Acquire(ctx, newKeys().next())
+	held, err := h.Acquire(ctx, newKeys(target.OrderedKeys).next())
 	if err != nil {
 		return Lock{}, errors.Join(err, closeAll())
 	}
@@ -59,7 +59,7 @@ func LockEtcd(ctx context.Context, target Target) (Lock, error) {
 		session.Orphan()
 		return client.Close()
 	}
-	mutex := concurrency.NewMutex(session, newKeys().next())
+	mutex := concurrency.NewMutex(session, newKeys(target.OrderedKeys).next())
 	if err := mutex.Lock(ctx); err != nil {
 		return Lock{}, errors.Join(err, closeAll())
 	}

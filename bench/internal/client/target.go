@@ -17,6 +17,10 @@ import (
 type Target struct {
 	// Addrs are member addresses, as host:port.
 	Addrs []string
+	// Fixed keeps clients of leasenode from finding other members, as those of etcd and ZooKeeper do not.
+	Fixed bool
+	// OrderedKeys makes clients count their keys up, instead of hashing them.
+	OrderedKeys bool
 	// TLS is the certificate of the client; empty for a system without TLS.
 	TLS tlsfiles.Files
 	// EtcdKeepalive makes clients of etcd detect dead connections, as those of leasenode do by
@@ -56,6 +60,9 @@ func (t Target) Etcd() (*clientv3.Client, error) {
 func (t Target) Leasenode(options ...client.Option) (*client.Client, error) {
 	if t.Dial != nil {
 		options = append(options, client.WithDialer(t.Dial))
+	}
+	if t.Fixed {
+		options = append(options, client.WithFixedEndpoints())
 	}
 	return client.Dial(t.Addrs, append(options, client.WithTLS(client.TLSFiles(t.TLS)))...)
 }

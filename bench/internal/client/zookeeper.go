@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -30,9 +31,10 @@ func (silent) Printf(string, ...any) {}
 // sessionTimeout is how long ephemeral nodes outlive a silent session.
 const sessionTimeout = 20 * time.Second
 
-// DialZooKeeper opens sessions round-robin over addrs, and creates the parent node of their keys.
-func DialZooKeeper(ctx context.Context, addrs []string, sessions int) (*ZooKeeper, error) {
-	z := &ZooKeeper{keys: newKeys()}
+// DialZooKeeper opens sessions round-robin over the addresses, and creates the parent node of their keys.
+func DialZooKeeper(ctx context.Context, target Target, sessions int) (*ZooKeeper, error) {
+	z := &ZooKeeper{keys: newKeys(target.OrderedKeys)}
+	addrs := target.Addrs
 	for i := range sessions {
 		conn, events, err := zk.Connect([]string{addrs[i%len(addrs)]}, sessionTimeout, zk.WithLogger(silent{}),
 			zk.WithLogInfo(false))
@@ -45,17 +47,25 @@ func DialZooKeeper(ctx context.Context, addrs []string, sessions int) (*ZooKeepe
 		}
 	}
 
-	root := "/" + strings.TrimSuffix(z.keys.prefix, "/")
+	if err := z.createParent(z.keys); err != nil {
+		return nil, errors.Join(err, z.Close())
+	}
+	return z, nil
+}
+
+// createParent creates the node of which keys are the children.
+func (z *ZooKeeper) createParent(keys *keys) error {
+	root := "/" + strings.TrimSuffix(keys.prefix, "/")
 	if _, err := z.conns[0].Create(root, nil, 0, zk.WorldACL(zk.PermAll)); err != nil {
-		return nil, errors.Join(fmt.Errorf("create %s in ZooKeeper: %w", root, err), z.Close())
+		return fmt.Errorf("create %s in ZooKeeper: %w", root, err)
 	}
 	// A lagging member must see the root before a child is created through it.
 	for _, conn := range z.conns {
 		if _, err := conn.Sync(root); err != nil {
-			return nil, errors.Join(fmt.Errorf("sync ZooKeeper: %w", err), z.Close())
+			return fmt.Errorf("sync ZooKeeper: %w", err)
 		}
 	}
-	return z, nil
+	return nil
 }
 
 // awaitSession waits until the session is established. Later events are dropped.
@@ -87,9 +97,21 @@ func (z *ZooKeeper) connOf(caller int) *zk.Conn { return z.conns[caller%len(z.co
 // Acquire creates distinct ephemeral nodes. Such a node is ZooKeeper's equivalent of a lease: it is deleted when
 // its session ends.
 func (z *ZooKeeper) Acquire() measure.Call {
-	acl := zk.WorldACL(zk.PermAll)
-	return func(_ context.Context, caller int) error {
-		_, err := z.connOf(caller).Create("/"+z.keys.next(), []byte(owner(caller)), zk.FlagEphemeral, acl)
-		return err
-	}
+	return func(_ context.Context, caller int) error { return z.create(caller, z.keys.next()) }
 }
+
+func (z *ZooKeeper) create(caller int, key string) error {
+	_, err := z.connOf(caller).Create("/"+key, []byte(owner(caller)), zk.FlagEphemeral, zk.WorldACL(zk.PermAll))
+	return err
+}
+
+// Fill acquires n more keys.
+func (z *ZooKeeper) Fill(ctx context.Context, n int) error {
+	_, err := createAll(ctx, preparers, n, func(ctx context.Context, caller int) (struct{}, error) {
+		return struct{}{}, cmp.Or(ctx.Err(), z.create(caller, z.keys.next()))
+	})
+	return err
+}
+
+// ContinueKeys makes z acquire its keys among those of other.
+func (z *ZooKeeper) ContinueKeys(other *ZooKeeper) { z.keys = other.keys }

@@ -83,7 +83,7 @@ func (b *benchmark) run(ctx context.Context) error {
 	for _, size := range []int{1, scale} {
 		keys := b.plan.keys(list, size)
 		fmt.Fprintln(b.Progress, "fill the cluster to", keys, "keys")
-		if err := b.filler.Fill(ctx, keys-b.filled); err != nil {
+		if _, err := b.filler.Fill(ctx, keys-b.filled); err != nil {
 			return err
 		}
 		b.filled = keys

@@ -37,6 +37,8 @@ type Load struct {
 	// Units is how many operations one call performs, such as the size of a batch. 0 stands for 1.
 	Units int
 	End   End
+	// Pause is the time between two calls of a client. It is not part of their latency.
+	Pause time.Duration
 	// AtEdge, if not nil, is called when the window opens and when it closes, for example to read CPU times.
 	AtEdge func()
 }
@@ -67,7 +69,7 @@ func (r Result) Rate() float64 {
 func (l Load) Run(ctx context.Context, call Call) (Result, error) {
 	callCtx, cancelCalls := context.WithCancel(ctx)
 	defer cancelCalls()
-	r := running{call: call, returned: make(chan struct{})}
+	r := running{call: call, pause: l.Pause, returned: make(chan struct{})}
 	byClient := make([]*work, l.Clients)
 	var window interval
 	if l.Warm <= 0 { // open the window before the clients start, so that their first calls count
@@ -148,7 +150,8 @@ type success struct {
 
 // running is a load in progress.
 type running struct {
-	call Call
+	call  Call
+	pause time.Duration
 
 	windowOpened atomic.Bool
 	windowClosed atomic.Bool // tells the clients to stop
@@ -170,6 +173,7 @@ func (r *running) clientLoop(ctx context.Context, client int, w *work) {
 		switch {
 		case err == nil:
 			w.successes = append(w.successes, success{at: now, took: now.Sub(sent)})
+			time.Sleep(r.pause)
 		case ctx.Err() != nil: // cancellation is not a failure
 			return
 		default:

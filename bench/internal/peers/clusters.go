@@ -32,7 +32,7 @@ const (
 func (b *benchmark) start(ctx context.Context, s setup) (workloads.Clusters, func() error, error) {
 	b.clusters++
 	home := sut.Home{Dir: fmt.Sprintf("%s/%d", b.config.Dir, b.clusters), Delays: s.delays}
-	var clusters workloads.Clusters
+	clusters := workloads.Clusters{OrderedKeys: b.config.orderedKeys}
 	var started []*sut.Cluster
 	stop := func() (err error) {
 		for _, cluster := range started {

@@ -49,6 +49,8 @@ func (c *Suite) Run(ctx context.Context, o suite.Options) (*report.Report, error
 		run  func(context.Context) error
 	}{
 		{phaseLoad, b.load},
+		{phaseWide, b.wide},
+		{phaseLarge, b.large},
 		{phaseDisk, b.disk},
 		{phaseNetwork, b.network},
 		{phaseTLS, b.tls},
@@ -123,6 +125,23 @@ func (b *benchmark) progress(line string) {
 // load puts load on all systems.
 func (b *benchmark) load(ctx context.Context) error {
 	return b.putLoad(ctx, setup{systems: everySystem}, workloads.NewLoad)
+}
+
+// wide reads, watches, and sends requests through a follower.
+func (b *benchmark) wide(ctx context.Context) error {
+	return b.putLoad(ctx, setup{systems: everySystem}, workloads.NewWideLoad)
+}
+
+// large measures fresh clusters after filling them with keys.
+func (b *benchmark) large(ctx context.Context) (err error) {
+	clusters, stop, err := b.start(ctx, setup{systems: everySystem})
+	defer func() { err = errors.Join(err, stop()) }()
+	if err != nil {
+		return err
+	}
+	results, err := workloads.Large(ctx, clusters, b.config.plan, b.progress)
+	b.results.Add(results)
+	return err
 }
 
 // disk puts load on all systems with slow syncs.
@@ -209,8 +228,12 @@ func (b *benchmark) facts() (facts []report.Fact) {
 					"the first on the leader); waiters share up to 64 clients", client.Connections, client.MaxSessions),
 		},
 	)
+	keys := report.Fact{Name: "keys", Text: "a common prefix, and a hash of 32 hexadecimal digits"}
+	if b.config.orderedKeys {
+		keys.Text = "a common prefix, and a counter"
+	}
 	p := b.config.plan
-	return append(facts, report.Fact{
+	return append(facts, keys, report.Fact{
 		Name: "measurements",
 		Text: fmt.Sprintf("%d interleaved rounds of %v after %v of warm-up; at rest, %d simultaneous rounds of %v",
 			p.Rounds, p.Window, p.Warm, p.Rest.Rounds, p.Rest.Window.Round(100*time.Millisecond)),

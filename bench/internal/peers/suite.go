@@ -19,8 +19,9 @@ import (
 // Suite is "bench peers".
 type Suite struct {
 	suite.Options
-	quick bool
-	plan  workloads.Plan
+	quick       bool
+	orderedKeys bool
+	plan        workloads.Plan
 	// only lists the phases to run.
 	only []string
 }
@@ -28,6 +29,8 @@ type Suite struct {
 // The phases of a run.
 const (
 	phaseLoad     = "load"
+	phaseWide     = "wide"
+	phaseLarge    = "large"
 	phaseDisk     = "disk"
 	phaseNetwork  = "network"
 	phaseTLS      = "tls"
@@ -42,12 +45,13 @@ const (
 )
 
 // timeLimit ends a run in which a system hangs.
-const timeLimit = 20 * time.Minute
+const timeLimit = 30 * time.Minute
 
 // Flags implements [suite.Suite].
 func (c *Suite) Flags(flags *flag.FlagSet) {
-	flags.BoolVar(&c.quick, "quick", false, "use shorter rounds and fewer leader kills")
-	c.only = []string{phaseLoad, phaseDisk, phaseNetwork, phaseTLS, phaseFailover, phaseRest}
+	flags.BoolVar(&c.quick, "quick", false, "use shorter rounds, fewer keys and fewer leader kills")
+	flags.BoolVar(&c.orderedKeys, "ordered-keys", false, "count the keys up, instead of hashing them")
+	c.only = []string{phaseLoad, phaseWide, phaseLarge, phaseDisk, phaseNetwork, phaseTLS, phaseFailover, phaseRest}
 	suite.SubsetFlag(flags, "only", &c.only)
 }
 
@@ -64,6 +68,7 @@ func (c *Suite) Validate() error {
 		Warm:      200 * ms,         // before each measurement
 		Window:    2 * time.Second,  // each measurement
 		Kills:     20,               // of the leader
+		LargeKeys: 200_000,
 		Rest:      rest,
 	}
 	if c.quick {
@@ -75,6 +80,7 @@ func (c *Suite) Validate() error {
 			Warm:      25 * ms,
 			Window:    250 * ms,
 			Kills:     3,
+			LargeKeys: 20_000,
 			Rest:      rest,
 		}
 	}

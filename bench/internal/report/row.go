@@ -31,6 +31,7 @@ const (
 	Bytes
 	MillisecondsPerSecond
 	GigabytesPerDay
+	Mebibytes
 )
 
 // Aggregate selects how a row summarizes its figures.

@@ -56,6 +56,8 @@ func (u Unit) format(v float64) string {
 		return number(v) + " ms/s"
 	case GigabytesPerDay:
 		return number(v) + " GB a day"
+	case Mebibytes:
+		return number(v) + " MiB"
 	default:
 		return number(v) + " B"
 	}

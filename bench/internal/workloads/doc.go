@@ -1,5 +1,5 @@
 // Package workloads defines the benchmark's workloads. [Load] measures throughput and
-// latency, [Failover] kills leaders, and [Rest] measures idle clusters. Each returns report rows.
+// latency, [Large] fills the clusters first, [Failover] kills leaders, and [Rest] measures idle clusters. Each returns report rows.
 //
 // A workload is one operation, such as acquire, with a number of concurrent clients (also called callers). It is
 // measured on each system in turn, for several rounds. Each measurement is a sample, and a rowPlan turns the samples
@@ -12,6 +12,7 @@ package workloads
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/measure"
 	"github.com/leasenode/leasenode/bench/internal/report"
@@ -38,6 +39,8 @@ type Clusters struct {
 	Etcd, Leasenode, ZooKeeper *sut.Cluster
 	// EtcdTLS and LeasenodeTLS are for [NewTLSLoad], which needs both.
 	EtcdTLS, LeasenodeTLS *sut.Cluster
+	// OrderedKeys makes the workloads of a [Load] count their keys up, instead of hashing them.
+	OrderedKeys bool
 }
 
 // of returns the cluster of a system, or nil.
@@ -60,7 +63,8 @@ func (c Clusters) of(s systemName) *sut.Cluster {
 type workload struct {
 	work    string // the name of the operation
 	clients int
-	end     measure.End // what happens to the calls in progress when a round ends
+	end     measure.End   // what happens to the calls in progress when a round ends
+	pause   time.Duration // between two calls of a client
 	// delays are those that the clusters were started with.
 	delays       slow.Delays
 	systems      []system

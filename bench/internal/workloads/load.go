@@ -29,7 +29,9 @@ type Plan struct {
 	Warm, Window time.Duration
 	// Kills is the number of leader kills per system.
 	Kills int
-	Rest  RestPlan
+	// LargeKeys is the number of keys with which [Large] fills each system.
+	LargeKeys int
+	Rest      RestPlan
 }
 
 // NotInstalled marks a missing system.
@@ -82,7 +84,7 @@ func (l *Load) Close() error { return l.opened.close() }
 // Run measures all workloads. If ctx is done, the remaining ones fail.
 func (l *Load) Run(ctx context.Context, p Plan) Results {
 	var results Results
-	if len(l.workloads) > 0 {
+	if len(l.workloads) > 0 && len(l.warmUpWorkload.systems) > 0 {
 		l.warmUp(ctx, p)
 	}
 	for _, w := range l.workloads {
@@ -190,7 +192,8 @@ func (l *Load) measure(ctx context.Context, p Plan, w workload, sys system, call
 		Window:  p.Window,
 		Units:   sys.units, // the operations in one call
 		End:     w.end,     // what happens to the calls in progress when the window ends
-		AtEdge:  m.read,    // reads the processes' resource usage at the start and the end of the window
+		Pause:   w.pause,
+		AtEdge:  m.read, // reads the processes' resource usage at the start and the end of the window
 	}
 	if sys.clients > 0 {
 		load.Clients = sys.clients

@@ -1,12 +1,14 @@
 package workloads
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
 	"slices"
 
 	"github.com/leasenode/leasenode/bench/internal/client"
+	"github.com/leasenode/leasenode/bench/internal/sut"
 )
 
 // sessions has the connections to each system, here called sessions, for workloads with the same number of
@@ -16,12 +18,28 @@ import (
 type sessions struct {
 	clusters Clusters
 	callers  int
-	opened   *closers
+	at       placement
+	// clients is how many clients the callers share at most; 0 means the usual number for each system.
+	clients int
+	// sameKeysAs, if set, has connected to every system before. New keys are then mixed with its keys.
+	sameKeysAs *sessions
+	opened     *closers
 
 	etcd      *client.Etcd
 	zooKeeper *client.ZooKeeper
 	leasenode *client.Leasenode
 }
+
+// placement says which members the clients connect to.
+type placement uint8
+
+const (
+	anyMember placement = iota // the clients know all members
+	atLeader
+	atFollower
+)
+
+func followerOf(cluster *sut.Cluster, leader int) int { return (leader + 1) % len(cluster.Addrs()) }
 
 // closers collects sessions to close.
 type closers struct{ all []io.Closer }
@@ -30,7 +48,7 @@ func (c *closers) add(one io.Closer) { c.all = append(c.all, one) }
 
 func (c *closers) close() error {
 	var err error
-	for _, one := range c.all {
+	for _, one := range slices.Backward(c.all) { // watches end before their clients
 		err = errors.Join(err, one.Close())
 	}
 	c.all = nil
@@ -56,28 +74,65 @@ func open[S interface {
 	return dialed, nil
 }
 
-func (s *sessions) toEtcd(name systemName) (*client.Etcd, error) {
+// target returns how the clients reach the named system. It puts the leader's address first, so that a single caller
+// talks to ZooKeeper's leader, as it does with leasenode.
+func (s *sessions) target(ctx context.Context, name systemName) (client.Target, error) {
+	cluster := s.clusters.of(name)
+	leader, err := cluster.AwaitLeader(ctx)
+	target := cluster.Target()
+	target.OrderedKeys = s.clusters.OrderedKeys
+	target.Fixed = s.at != anyMember
+	switch addrs := cluster.Addrs(); {
+	case s.at == atLeader:
+		target = target.Only(addrs[leader])
+	case s.at == atFollower:
+		target = target.Only(addrs[followerOf(cluster, leader)])
+	case name == zooKeeper:
+		target.Addrs = slices.Concat(addrs[leader:], addrs[:leader])
+	}
+	return target, err
+}
+
+func (s *sessions) clientCount(usual int) int { return min(s.callers, cmp.Or(s.clients, usual)) }
+
+func (s *sessions) toEtcd(ctx context.Context, name systemName) (*client.Etcd, error) {
 	return open(s, &s.etcd, func() (*client.Etcd, error) {
-		return client.DialEtcd(s.clusters.of(name).Target(), min(s.callers, client.Connections))
-	})
-}
-
-func (s *sessions) toLeasenode(name systemName) (*client.Leasenode, error) {
-	return open(s, &s.leasenode, func() (*client.Leasenode, error) {
-		return client.DialLeasenode(s.clusters.of(name).Target(), min(s.callers, client.Connections))
-	})
-}
-
-// toZooKeeper puts the leader's address first. A single caller then talks to the leader, as it does with
-// leasenode.
-func (s *sessions) toZooKeeper(ctx context.Context) (*client.ZooKeeper, error) {
-	return open(s, &s.zooKeeper, func() (*client.ZooKeeper, error) {
-		leader, err := s.clusters.ZooKeeper.Leader(ctx)
+		target, err := s.target(ctx, name)
 		if err != nil {
 			return nil, err
 		}
-		addrs := s.clusters.ZooKeeper.Addrs()
-		leaderFirst := slices.Concat(addrs[leader:], addrs[:leader])
-		return client.DialZooKeeper(ctx, leaderFirst, min(s.callers, client.MaxSessions))
+		e, err := client.DialEtcd(target, s.clientCount(client.Connections))
+		if err == nil && s.sameKeysAs != nil {
+			e.ContinueKeys(s.sameKeysAs.etcd)
+		}
+		return e, err
+	})
+}
+
+func (s *sessions) toLeasenode(ctx context.Context, name systemName) (*client.Leasenode, error) {
+	return open(s, &s.leasenode, func() (*client.Leasenode, error) {
+		target, err := s.target(ctx, name)
+		if err != nil {
+			return nil, err
+		}
+		l, err := client.DialLeasenode(target, s.clientCount(client.Connections))
+		if err == nil && s.sameKeysAs != nil {
+			l.ContinueKeys(s.sameKeysAs.leasenode)
+		}
+		return l, err
+	})
+}
+
+func (s *sessions) toZooKeeper(ctx context.Context) (*client.ZooKeeper, error) {
+	return open(s, &s.zooKeeper, func() (*client.ZooKeeper, error) {
+		target, err := s.target(ctx, zooKeeper)
+		if err != nil {
+			return nil, err
+		}
+		z, err := client.DialZooKeeper(ctx, target, s.clientCount(client.MaxSessions))
+		if err == nil && s.sameKeysAs != nil {
+			z.ContinueKeys(s.sameKeysAs.zooKeeper)
+		}
+		return z, err
 	})
 }

@@ -18,7 +18,7 @@ func (s *sessions) etcdWork(
 	work func(ctx context.Context, e *client.Etcd) (callFactory, error),
 ) system {
 	return system{name: name, prepare: func(ctx context.Context) (callFactory, error) {
-		e, err := s.toEtcd(name)
+		e, err := s.toEtcd(ctx, name)
 		if err != nil {
 			return nil, err
 		}
@@ -32,7 +32,7 @@ func (s *sessions) leasenodeWork(
 	work func(ctx context.Context, l *client.Leasenode) (callFactory, error),
 ) system {
 	return system{name: name, prepare: func(ctx context.Context) (callFactory, error) {
-		l, err := s.toLeasenode(name)
+		l, err := s.toLeasenode(ctx, name)
 		if err != nil {
 			return nil, err
 		}
@@ -61,10 +61,14 @@ func reuseOrFail(call measure.Call, err error) (callFactory, error) {
 
 // acquirers acquire a new key with each call.
 func (s *sessions) acquirers() []system {
+	return append([]system{s.etcdAcquirer(etcd)}, s.sharingAcquirers(client.Connections)...)
+}
+
+// sharingAcquirers are the acquirers that need one request for a key. etcd's callers share up to that many leases.
+func (s *sessions) sharingAcquirers(leases int) []system {
 	return []system{
-		s.etcdAcquirer(etcd),
 		s.etcdWork(etcdShared, func(ctx context.Context, e *client.Etcd) (callFactory, error) {
-			return reuseOrFail(e.AcquireShared(ctx))
+			return reuseOrFail(e.AcquireShared(ctx, min(s.callers, leases)))
 		}),
 		s.zooKeeperWork(func(z *client.ZooKeeper) callFactory { return reuse(z.Acquire()) }),
 		s.leasenodeAcquirer(leasenode),

@@ -82,6 +82,21 @@ func TestPhasesProduceFigures(t *testing.T) {
 			}
 		}
 	})
+	t.Run("wide", func(t *testing.T) {
+		load := workloads.NewWideLoad(clusters, progress)
+		checkResults(t, load.Run(t.Context(), workloads.Plan{Rounds: 1, Window: 100 * time.Millisecond}))
+		if err := load.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+	t.Run("large", func(t *testing.T) {
+		plan := workloads.Plan{Rounds: 1, Window: 100 * time.Millisecond, LargeKeys: 500}
+		found, err := workloads.Large(t.Context(), start(t, sut.Home{Dir: memdir.New(t)}), plan, progress)
+		if err != nil {
+			t.Error(err)
+		}
+		checkResults(t, found)
+	})
 	t.Run("tls", func(t *testing.T) { checkCostOfTLS(t, clusters) })
 	t.Run("rest", func(t *testing.T) {
 		found := workloads.Rest(t.Context(), clusters, workloads.RestPlan{Rounds: 2, Window: 100 * time.Millisecond})
