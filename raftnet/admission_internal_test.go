@@ -3,6 +3,7 @@ package raftnet
 import (
 	"context"
 	"fmt"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -139,4 +140,32 @@ func TestWeighCountsWhatWillRecur(t *testing.T) {
 		requests, recurring := weigh([]protocol.Mutation{tc.mutation})
 		require.Equal(t, []int{tc.requests, tc.recurring}, []int{requests, recurring}, name)
 	}
+}
+
+func TestFewRenewalsOnTimeAreSeldomProbed(t *testing.T) {
+	// probesPerSecond sends renewals at that rate, and delays each probe.
+	probesPerSecond := func(rate int, delay time.Duration) (probes float64) {
+		synctest.Test(t, func(t *testing.T) {
+			const seconds = 20
+			ctx, stop := context.WithCancel(t.Context())
+			m := newLoadMeter(DefaultLimits())
+			var running sync.WaitGroup
+			running.Go(func() {
+				m.probeLoop(ctx, func() {
+					probes += 1.0 / seconds
+					time.Sleep(delay)
+				})
+			})
+			for i := range rate * seconds {
+				m.count(ctx, 1, 1)
+				time.Sleep(time.Second / time.Duration(rate) * time.Duration(1+i%3) / 2)
+			}
+			stop()
+			running.Wait()
+		})
+		return probes
+	}
+	require.InDelta(t, 1, probesPerSecond(6, 0), 0.2, "few")
+	require.InDelta(t, 6, probesPerSecond(6, 5*time.Millisecond), 0.2, "few, but late")
+	require.InDelta(t, 40, probesPerSecond(40, 0), 3, "many")
 }

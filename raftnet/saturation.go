@@ -40,6 +40,10 @@ const (
 	openWeight = 4
 	// Rejected callers retry at no more than 1/retryShare of the rate of requests that saturates the leader.
 	retryShare = 8
+	// Up to quietRenewals in a loadWindow cannot saturate a leader that is on time. They get one probe per quietInterval,
+	// as an idle leader's ticks do.
+	quietRenewals = 40
+	quietInterval = time.Second
 )
 
 // demand is what one call asks of the leader, in mutations or reads.
@@ -53,6 +57,7 @@ type demand struct {
 type loadAverage struct {
 	updated   time.Time
 	overdueAt time.Time // when renewals were last overdue
+	probedAt  time.Time
 
 	load  float64
 	delay float64 // the peak of the probes' delays, in nanoseconds
@@ -93,8 +98,14 @@ func (a *loadAverage) addDemand(d demand) {
 
 // addProbe records the delay of a probe that has just ended.
 func (a *loadAverage) addProbe(delay time.Duration) {
+	a.probedAt = a.updated
 	a.delay = max(a.delay, float64(min(delay, failover.MaxCPUDelay)))
 	a.addLateTime(delay, a.shareOf(a.recurring))
+}
+
+// needsProbe reports whether a renewal that has just arrived is worth the wake-up of a probe.
+func (a *loadAverage) needsProbe() bool {
+	return a.recurring > quietRenewals || a.delay >= float64(timerResolution) || a.updated.Sub(a.probedAt) >= quietInterval
 }
 
 // addOverdue records that a renewal has just been applied, after waiting for too long.
@@ -169,10 +180,12 @@ func (m *loadMeter) with(use func(*loadAverage)) {
 // count records a call with that many requests, of which some recur.
 func (m *loadMeter) count(ctx context.Context, requests, recurring int) {
 	d := demand{flow: flow.Of(ctx), requests: requests, recurring: recurring}
-	m.with(func(a *loadAverage) { a.addDemand(d) })
-	if recurring > 0 {
-		m.probe()
-	}
+	m.with(func(a *loadAverage) {
+		a.addDemand(d)
+		if recurring > 0 && a.needsProbe() {
+			m.probe()
+		}
+	})
 }
 
 // probe asks for one more probe. It does not block.

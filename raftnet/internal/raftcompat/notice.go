@@ -18,8 +18,8 @@ const repeatsPerTimeout = 20
 //
 //   - When the leader applies an entry, the notifier sends a notice to each follower that has the whole log. It does so
 //     beside raft's requests, so a new entry never waits for a notice.
-//   - It holds back the notices of raft's timer that tell a follower nothing new, and returns the follower's previous
-//     response.
+//   - It holds back the notices of raft's timer that tell a follower nothing new, until repeatAfter. If raft has
+//     something to send before that, the notifier returns the follower's previous response instead.
 //
 // raft takes a repeated response for a sign of life, so an isolated leader steps down up to repeatAfter later than it
 // otherwise would. But a read must not take it as proof that this node still leads. So the [AckTracker], which collects
@@ -110,15 +110,13 @@ func (t *commitNotifier) AppendEntries(
 		return t.Transport.AppendEntries(id, target, args, resp)
 	}
 	f, repeated, wait := t.begin(id, args)
-	if repeated != nil {
+	for repeated != nil {
 		// Returning at once would let raft's timer wake this process many times a second.
-		select {
-		case <-time.After(wait):
-		case <-f.changed:
-		case <-t.stopping:
+		if expired := t.hold(f, wait); !expired {
+			*resp = repeated.response
+			return nil
 		}
-		*resp = repeated.response
-		return nil
+		f, repeated, wait = t.begin(id, args)
 	}
 
 	sentAt := time.Now()
@@ -130,6 +128,20 @@ func (t *commitNotifier) AppendEntries(
 		t.scheduleLocked() // the entries may have been committed without this follower
 	}
 	return err
+}
+
+// hold reports whether it has waited for the whole time, in which raft had nothing new for f.
+func (t *commitNotifier) hold(f *follower, wait time.Duration) (expired bool) {
+	if wait == 0 {
+		return false
+	}
+	select {
+	case <-time.After(wait):
+		return true
+	case <-f.changed:
+	case <-t.stopping:
+	}
+	return false
 }
 
 // begin records that raft sends args. If that would tell the follower nothing, it instead returns what the follower has

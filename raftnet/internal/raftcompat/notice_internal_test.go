@@ -177,10 +177,6 @@ func TestRepeatedNoticeIsHeldBack(t *testing.T) {
 		same := raft.AppendEntriesRequest{Term: 7, PrevLogEntry: 1, LeaderCommitIndex: 1}
 		read := r.acks.Barrier(7)
 		require.Equal(r, repeatAfter, r.timer(same))
-		require.Empty(r, r.sent())
-		require.False(r, r.acks.RespondedSince(read, "b"), "a repeated response has confirmed a read")
-
-		require.Zero(r, r.timer(same))
 		require.Len(r, r.sent(), 1, "after repeatAfter")
 		require.True(r, r.acks.RespondedSince(read, "b"))
 
@@ -199,9 +195,12 @@ func TestHeldNoticeDelaysNoEntry(t *testing.T) {
 		r.commit()
 		require.Len(r, r.sent(), 1)
 		same := raft.AppendEntriesRequest{Term: 7, PrevLogEntry: 1, LeaderCommitIndex: 1}
+		read := r.acks.Barrier(7)
 		time.AfterFunc(repeatAfter/4, func() { r.store() })
 		require.Equal(r, repeatAfter/4, r.timer(same))
 		require.Zero(r, r.timer(same), "built before the entry was stored")
+		require.Empty(r, r.sent())
+		require.False(r, r.acks.RespondedSince(read, "b"), "a repeated response has confirmed a read")
 	})
 }
 
