@@ -50,7 +50,7 @@ func drawChange(r *rand.Rand, current *machine, session lease.SessionID) protoco
 // have restored a snapshot over rows that were delayed.
 func TestDelayedRowsChangeNoResult(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
-	prompt, delaying := delayingMachine(t, 1, 1), delayingMachine(t, 4, 20<<10)
+	prompt, delaying := delayingMachine(t, 1, 1), delayingMachine(t, 16, 20<<10)
 	both := func(name string, call func(*machine) (any, error)) {
 		want, err := call(prompt)
 		require.NoError(t, err, name)
@@ -66,11 +66,14 @@ func TestDelayedRowsChangeNoResult(t *testing.T) {
 
 	var earlier []byte
 	mostDelayed := 0
-	for round := range 200 {
-		apply(mutationsFor(1+r.IntN(12), func(int) protocol.Mutation { return drawChange(r, prompt, session) })...)
+	for round := range 400 {
+		changes := mutationsFor(1<<r.IntN(5), func(int) protocol.Mutation { return drawChange(r, prompt, session) })
+		apply(changes...)
 		mostDelayed = max(mostDelayed, delaying.Uncommitted())
 		key := drawChange(r, prompt, session).Key
-		both("get", func(m *machine) (any, error) { return m.Get(key) })
+		for _, c := range append(changes, protocol.Mutation{Key: key}) {
+			both("get", func(m *machine) (any, error) { return m.Get(c.Key) })
+		}
 		both("attached", func(m *machine) (any, error) { return m.attachedKeys(session), nil })
 		if round%10 != 0 { // the other reads flush
 			continue

@@ -204,7 +204,7 @@ func sessionStates() []Mutant {
 				Old:  "b.sessions.noteExpired(after)",
 				New: "b.sessions.noteExpired(after)\n" +
 					"attached := sameSessionFrom(rowKey(rowAttachment, id, \"\"))\n" +
-					"for r := range b.sessions.prior.(*sessionBuffer).rows(attached) {\n" +
+					"for r := range b.sessions.prior.(*sessionBuffer).rows(sessionsBucket, attached) {\n" +
 					"old, _ := b.record(r.key[rowPrefixBytes:])\n" +
 					"detached := *old\n" +
 					"detached.record.Session = 0\n" +

@@ -107,10 +107,12 @@ func TestReadIgnoresEarlierHeartbeatResponses(t *testing.T) {
 			s.acquireUntilGranted(n1, "k", "before", lease.MinTTL)
 			time.Sleep(3 * time.Second) // the cluster clock passes its expiry
 
-			// A cut link holds data until it heals. So n1's heartbeats arrive, but their responses are held
-			// back.
+			// A cut link holds data until it heals. So n1's requests arrive, but their responses are held back. An
+			// idle leader seldom sends any, so it gets an entry to replicate.
 			s.setPeerLinksOneWay(n1, inbound, faults.LinkState{Cut: true})
-			time.Sleep(150 * time.Millisecond)
+			ctx, cancel := withTimeout(150 * time.Millisecond)
+			_, _ = s.direct[n1].Acquire(ctx, lease.AcquireRequest{Key: "other", Owner: "before", TTL: lease.MinTTL})
+			cancel()
 			s.isolate(n1)
 			latest := s.acquireUntilGranted(s.awaitLeaderOtherThan(n1), "k", "after", lease.MinTTL).Record.Epoch
 

@@ -111,6 +111,7 @@ func startGatedNode(t *testing.T, transport *raft.InmemTransport, members raft.C
 
 func requireNotApplied(t *testing.T, nodes ...gatedNode) {
 	t.Helper()
+	time.Sleep(nodes[0].notifier.repeatAfter) // for the notice that was held back
 	settle()
 	for _, n := range nodes {
 		require.Less(t, n.delivered.Load(), uint64(commandIndex), "applied index of %v", n.Node)
