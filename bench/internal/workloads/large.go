@@ -53,7 +53,8 @@ func Large(ctx context.Context, clusters Clusters, p Plan, progress Progress) (r
 			continue
 		}
 		progress("fill and restart " + string(column))
-		if memory.Figures[column], restart.Figures[column], err = l.fillAndRestart(ctx, name); err != nil {
+		memory.Figures[column], restart.Figures[column], err = l.fillAndRestart(ctx, name)
+		if err != nil {
 			return results, fmt.Errorf("%s: %w", column, err)
 		}
 	}

@@ -132,7 +132,7 @@ func (t *commitNotifier) AppendEntries(
 
 // hold reports whether it has waited for the whole time, in which raft had nothing new for f.
 func (t *commitNotifier) hold(f *follower, wait time.Duration) (expired bool) {
-	if wait == 0 {
+	if wait <= 0 {
 		return false
 	}
 	select {
@@ -151,24 +151,24 @@ func (t *commitNotifier) begin(
 ) (f *follower, repeated *acceptedRequest, wait time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if f = t.followers[id]; f == nil {
+	f = t.followers[id]
+	if f == nil {
 		f = &follower{changed: make(chan struct{}, 1)}
 		t.followers[id] = f
 	}
-	if a := f.accepted; a != nil && a.covers(args) {
-		if wait = t.repeatAfter - time.Since(a.sentAt); wait > 0 {
-			if t.lastIndex > args.PrevLogEntry {
-				return f, a, 0
-			}
-			select {
-			case <-f.changed: // from an entry that the follower has by now
-			default:
-			}
-			return f, a, wait
-		}
+	a := f.accepted
+	if a == nil || !a.covers(args) || time.Since(a.sentAt) >= t.repeatAfter {
+		f.accepted = nil
+		return f, nil, 0
 	}
-	f.accepted = nil
-	return f, nil, 0
+	if t.lastIndex > args.PrevLogEntry {
+		return f, a, 0
+	}
+	select {
+	case <-f.changed: // from an entry that the follower has by now
+	default:
+	}
+	return f, a, t.repeatAfter - time.Since(a.sentAt)
 }
 
 // covers reports whether the follower would learn nothing from r.
