@@ -30,7 +30,7 @@ func (r row) bytes() int { return len(r.key) + len(r.value) + rowOverhead }
 
 // isUrgent reports whether delaying r would cost more than it saves. A large row shares its page with few others, but
 // would push many out. A deleted row would slow down every scan that steps over it.
-func (r row) isUrgent() bool { return !r.exists() || r.bytes() > 1<<10 }
+func (r row) isUrgent() bool { return !r.exists() || r.bytes() > 2<<10 }
 
 func (d *delayedRows) urgentRows() int {
 	return d.urgent[recordsBucket].Len() + d.urgent[sessionsBucket].Len()

@@ -125,7 +125,7 @@ func TestLargeRowsAndDeletionsAreNotDelayed(t *testing.T) {
 
 	m.do(mutationsFor(perEntry, func(i int) protocol.Mutation {
 		large := acquire(hashedKey(keys+i), "x", "", time.Second)
-		large.Attributes = map[string]string{"a": strings.Repeat("v", 1100+50*i)}
+		large.Attributes = map[string]string{"a": strings.Repeat("v", 2100+30*i)}
 		return large
 	})...)
 	require.Equal(t, delayed, m.Uncommitted(), "after large records")

@@ -73,8 +73,8 @@ func (f *FSM) newWriteBuffer(s *stateFile) (*writeBuffer, error) {
 	}, nil
 }
 
-// These are about how many bytes of delayed rows, and how many rows of the sessions bucket, cost as much to flush as
-// one record. Both are adjacent.
+// These are about how many bytes of delayed rows, and how many deletions from sessions, cost as much to flush as one
+// record, because they are adjacent. The other urgent rows are records, and count as such too.
 const bytesPerRecord, rowsPerRecord = 256, 8
 
 // full reports whether the buffer has to be flushed, because it has too many changes of one kind, or takes too much

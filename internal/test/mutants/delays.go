@@ -17,7 +17,7 @@ func delayedRows() []Mutant {
 		}),
 		guardsOf(pkg, "TestLargeRowsAndDeletionsAreNotDelayed", "no delayed row slows down a flush or a scan", []guard{
 			{"deletion-is-delayed", "delayed.go", "!r.exists() || ", ""},
-			{"large-row-is-delayed", "delayed.go", " || r.bytes() > 1<<10", ""},
+			{"large-row-is-delayed", "delayed.go", " || r.bytes() > 2<<10", ""},
 		}),
 		guardsOf(pkg, "TestStoreAgreesWithAMap", "the filter of a leaf excludes no key that exists", []guard{
 			{"filter-lacks-last-key", "leaffilter.go", "range leaf.count() {", "range leaf.count() - 1 {"},
