@@ -143,8 +143,8 @@ func TestWeighCountsWhatWillRecur(t *testing.T) {
 }
 
 func TestFewRenewalsOnTimeAreSeldomProbed(t *testing.T) {
-	// probesPerSecond sends renewals at that rate, and delays each probe.
-	probesPerSecond := func(rate int, delay time.Duration) (probes float64) {
+	// probesPerSecond sends renewals at that rate, each with other requests, and delays each probe.
+	probesPerSecond := func(rate, others int, delay time.Duration) (probes float64) {
 		synctest.Test(t, func(t *testing.T) {
 			const seconds = 20
 			ctx, stop := context.WithCancel(t.Context())
@@ -157,7 +157,7 @@ func TestFewRenewalsOnTimeAreSeldomProbed(t *testing.T) {
 				})
 			})
 			for i := range rate * seconds {
-				m.count(ctx, 1, 1)
+				m.count(ctx, 1+others, 1)
 				time.Sleep(time.Second / time.Duration(rate) * time.Duration(1+i%3) / 2)
 			}
 			stop()
@@ -165,7 +165,8 @@ func TestFewRenewalsOnTimeAreSeldomProbed(t *testing.T) {
 		})
 		return probes
 	}
-	require.InDelta(t, 1, probesPerSecond(6, 0), 0.2, "few")
-	require.InDelta(t, 6, probesPerSecond(6, 5*time.Millisecond), 0.2, "few, but late")
-	require.InDelta(t, 40, probesPerSecond(40, 0), 3, "many")
+	require.InDelta(t, 1, probesPerSecond(6, 0, 0), 0.2, "few")
+	require.InDelta(t, 6, probesPerSecond(6, 100, 0), 0.2, "few, in a flood")
+	require.InDelta(t, 6, probesPerSecond(6, 0, 5*time.Millisecond), 0.2, "few, but late")
+	require.InDelta(t, 40, probesPerSecond(40, 0, 0), 3, "many")
 }

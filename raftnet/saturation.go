@@ -40,9 +40,9 @@ const (
 	openWeight = 4
 	// Rejected callers retry at no more than 1/retryShare of the rate of requests that saturates the leader.
 	retryShare = 8
-	// Up to quietRenewals in a loadWindow cannot saturate a leader that is on time. They get one probe per quietInterval,
-	// as an idle leader's ticks do.
-	quietRenewals = 40
+	// Up to quietRequests in a loadWindow cannot saturate a leader that is on time. They get at most one probe per
+	// quietInterval, as an idle leader's ticks do.
+	quietRequests = 40
 	quietInterval = time.Second
 )
 
@@ -105,7 +105,7 @@ func (a *loadAverage) addProbe(delay time.Duration) {
 
 // needsProbe reports whether a renewal that has just arrived is worth the wake-up of a probe.
 func (a *loadAverage) needsProbe() bool {
-	return a.recurring > quietRenewals || a.delay >= float64(timerResolution) || a.updated.Sub(a.probedAt) >= quietInterval
+	return a.requests > quietRequests || a.delay >= float64(timerResolution) || a.updated.Sub(a.probedAt) >= quietInterval
 }
 
 // addOverdue records that a renewal has just been applied, after waiting for too long.

@@ -11,7 +11,7 @@ import (
 
 // repeatsPerTimeout is how often, per election timeout, an idle follower is still sent the same commit index.
 // Some repeats are necessary, because a follower forgets the index when it restarts.
-const repeatsPerTimeout = 20
+const repeatsPerTimeout = 15
 
 // commitNotifier wraps raft's transport, and sends the commit index when it changes. raft sends it with the next entry,
 // or from a timer, whether or not it has changed (RW37). A request without entries is a "notice".
