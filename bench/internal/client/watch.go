@@ -5,12 +5,18 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"time"
 
 	"github.com/go-zookeeper/zk"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
+
+// WatchPause must pass between two calls of [Watchers.Write]. No event then travels with the next write, and
+// ZooKeeper's watches are set again.
+const WatchPause = 200 * time.Millisecond
 
 // Watchable is a client that can watch the keys that another acquires.
 type Watchable interface {
@@ -144,7 +150,7 @@ func (z *ZooKeeper) newKeys(context.Context) (*keys, error) {
 
 func (z *ZooKeeper) acquireKey(_ context.Context, key string) error { return z.create(0, key) }
 
-// watch sets a new watch after each event, because each fires only once. That happens after the measured time.
+// watch sets a new watch after each event, because each fires only once. It first waits, so as not to delay the others.
 func (z *ZooKeeper) watch(ctx context.Context, watcher int, keys *keys, ready func()) error {
 	for n := int64(1); ; n++ {
 		exists, _, events, err := z.connOf(watcher).ExistsW("/" + keys.numbered(n))
@@ -165,5 +171,6 @@ func (z *ZooKeeper) watch(ctx context.Context, watcher int, keys *keys, ready fu
 			}
 		}
 		ready()
+		wakeup.Sleep(ctx, WatchPause/2)
 	}
 }

@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/client"
 	"github.com/leasenode/leasenode/bench/internal/proc"
 	"github.com/leasenode/leasenode/bench/internal/report"
 	"github.com/leasenode/leasenode/bench/internal/sut"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
 )
 
@@ -36,9 +38,9 @@ func Large(ctx context.Context, clusters Clusters, p Plan, progress Progress) (r
 		keys: p.LargeKeys,
 		section: report.Section{
 			Title: "With " + report.Count(p.LargeKeys) + " keys",
-			Text: "The memory is what a follower has resident after the keys were acquired. A restart lasts from its SIGKILL until\n" +
-				"it serves the whole state. Acquires then add more keys, and each renewal is of a random one of the first keys.\n" +
-				"etcd has a lease for each client.",
+			Text: "The memory is what a follower has resident after the keys were acquired, without mapped files. The JVM sizes its\n" +
+				"heap by the machine. A restart lasts from SIGKILL until the follower serves the whole state. Acquires then add more\n" +
+				"keys. Each renewal is of a random one of the first keys, and is a Txn in etcd, which has a lease for each client.",
 		},
 	}
 	defer func() { err = errors.Join(err, l.load.Close()) }()
@@ -59,6 +61,12 @@ func Large(ctx context.Context, clusters Clusters, p Plan, progress Progress) (r
 		}
 	}
 	results.Rows = []report.Row{memory, restart}
+
+	// The restarted JVM is cold. The others are not warmed up, because their keys would stay.
+	warming := &sessions{clusters: clusters, callers: manyCallers, opened: &closers{}}
+	warmUp := &Load{clusters: clusters, opened: warming.opened, progress: progress}
+	warmUp.warmUpWorkload = workload{clients: manyCallers, systems: []system{warming.zooKeeperAcquirer()}}
+	warmUp.warmUp(ctx, p)
 
 	l.load.workloads = forClusters(clusters, l.workloads())
 	results.Add(l.load.Run(ctx, p))
@@ -92,7 +100,7 @@ func (l *large) fillAndRestart(ctx context.Context, name systemName) (memory, se
 		}
 		seconds = append(seconds, time.Since(began).Seconds())
 	}
-	return []float64{float64(used.Resident) / (1 << 20)}, seconds, nil
+	return []float64{float64(used.Anonymous) / (1 << 20)}, seconds, nil
 }
 
 func restartMember(ctx context.Context, cluster *sut.Cluster, member int) error {
@@ -102,7 +110,16 @@ func restartMember(ctx context.Context, cluster *sut.Cluster, member int) error 
 	if err := cluster.Restart(member); err != nil {
 		return err
 	}
-	return cluster.AwaitMember(ctx, member)
+	// etcd's client waits a second after a refused connection, so probe only once the port is open.
+	for {
+		conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", cluster.Addrs()[member])
+		if err == nil {
+			return errors.Join(conn.Close(), cluster.AwaitMember(ctx, member))
+		}
+		if err := cluster.Exited(); err != nil || !wakeup.Sleep(ctx, 10*time.Millisecond) {
+			return errors.Join(err, context.Cause(ctx))
+		}
+	}
 }
 
 func (l *large) fill(ctx context.Context, name systemName) error {

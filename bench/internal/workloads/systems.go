@@ -70,7 +70,7 @@ func (s *sessions) sharingAcquirers(leases int) []system {
 		s.etcdWork(etcdShared, func(ctx context.Context, e *client.Etcd) (callFactory, error) {
 			return reuseOrFail(e.AcquireShared(ctx, min(s.callers, leases)))
 		}),
-		s.zooKeeperWork(func(z *client.ZooKeeper) callFactory { return reuse(z.Acquire()) }),
+		s.zooKeeperAcquirer(),
 		s.leasenodeAcquirer(leasenode),
 	}
 }
@@ -79,6 +79,10 @@ func (s *sessions) etcdAcquirer(name systemName) system {
 	return s.etcdWork(name, func(_ context.Context, e *client.Etcd) (callFactory, error) {
 		return reuse(e.Acquire()), nil
 	})
+}
+
+func (s *sessions) zooKeeperAcquirer() system {
+	return s.zooKeeperWork(func(z *client.ZooKeeper) callFactory { return reuse(z.Acquire()) })
 }
 
 func (s *sessions) leasenodeAcquirer(name systemName) system {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"time"
 
 	"github.com/leasenode/leasenode/bench/internal/client"
 	"github.com/leasenode/leasenode/bench/internal/report"
@@ -13,16 +12,13 @@ import (
 // This file defines the workloads that do not just write at the leader: reads, watches, and requests through a
 // follower.
 
-const (
-	manyWatchers = 1000
-	// watchPause separates the writes that are watched, so that no event travels with the next write.
-	watchPause = 100 * time.Millisecond
-)
+const manyWatchers = 1000
 
 var (
 	readSection = report.Section{
 		Title: "Linearizable read",
-		Text:  "Each client reads a key of its own. ZooKeeper has no such read.",
+		Text: "Each client reads a key of its own. etcd's client spreads its reads over the members, and leasenode's sends them\n" +
+			"to the leader. ZooKeeper has no such read.",
 	}
 	followerSection = report.Section{
 		Title: "Requests through one follower",
@@ -31,8 +27,9 @@ var (
 	watchSection = report.Section{
 		Title: "Watch",
 		Text: fmt.Sprintf("One client acquires a key at the leader, and pauses for %v. The time lasts until it has the response, and\n"+
-			"every watcher has the event. Many watchers share %d clients, each on any member. etcd has a shared lease.",
-			watchPause, client.MaxSessions),
+			"every watcher has the event. Many watchers share %d clients, each on any member. etcd has a shared lease, and\n"+
+			"ZooKeeper sends an event only once to each client.",
+			client.WatchPause, client.MaxSessions),
 	}
 )
 
@@ -116,7 +113,7 @@ func watchWorkload(work string, writer, watchers *sessions) workload {
 	w := workload{
 		work:    work,
 		clients: 1,
-		pause:   watchPause,
+		pause:   client.WatchPause,
 		rows:    []rowPlan{{section: watchSection, work: "p50 of " + work, unit: report.Milliseconds, value: p50, columns: sharedOrSession}},
 	}
 	for _, name := range []systemName{etcdShared, zooKeeper, leasenode} {
