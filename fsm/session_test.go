@@ -229,13 +229,14 @@ func TestSessionExpiryReportsEveryKey(t *testing.T) {
 	m.mustApplySession(renewSession(id, "x", 0))
 	m.snapshot() // flushes the buffered records
 	w := watchEvents(t, m, query.KeyFilter{}, m.index)
-	commits := m.Commits()
+	commits, delayed := m.Commits(), m.Uncommitted()
 	m.since = time.Hour
 	m.ApplyBatch([]*raft.Log{
 		m.entry(batch(m.stamp(), acquire(benchKey(n-1), "y", "", time.Minute))),
 		m.entry(batch(m.stamp(), retire(benchKey(n/2), lease.RetireFree, ""))),
 	})
-	require.Equal(t, []int{2, commits}, []int{m.Uncommitted(), m.Commits()}, "the expiry must write no record")
+	require.Equal(t, commits, m.Commits(), "the expiry must write no record")
+	require.LessOrEqual(t, m.Uncommitted(), delayed+2, "the expiry must write no record")
 	require.NoError(t, w.readTo(m.index))
 	require.Len(t, w.events, n+2)
 	for i, e := range w.events[:n] {
@@ -268,7 +269,9 @@ func TestAttachedLeasesAndTombstonesStayOnDisk(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			m := newMachineWith(t, fsm.Config{EventLog: eventlog.Limits{Events: 1, GroupEvents: 10}})
+			limits := fsm.DefaultLimits()
+			limits.DelayedBytes = 1 // they have a limit and a test of their own
+			m := newMachineWith(t, fsm.Config{Limits: limits, EventLog: eventlog.Limits{Events: 1, GroupEvents: 10}})
 			m.log(fsm.EncodeOpening(fsm.Opening{Wall: startTime}))
 			before := liveHeap()
 			fill(m)
