@@ -59,6 +59,7 @@ func (c *cluster) replaceNode(old int) {
 	c.Start(next)
 	c.awaitPending()
 	operator := runbook{t: c.T, c: c}
+	operator.pin()
 	operator.shell(fmt.Sprintf("leasenode member add %s --timeout 90s\nleasenode member remove %s --timeout 90s", c.Nodes[next].ID, c.Nodes[old].ID))
 	if code, output := c.AwaitExit(old); code != node.ExitRemoved {
 		c.T.Fatalf("exit code of the removed node = %d, want ExitRemoved: %s", code, tail(output, 2000))
