@@ -84,7 +84,8 @@ func (l *Leasenode) Read(ctx context.Context, callers int) (measure.Call, error)
 	}, err
 }
 
-// AwaitState returns when the node at addr has applied everything that was committed before the call.
+// AwaitState returns when the node at addr has applied everything that was committed before the call. It
+// acquires a key to find out.
 func AwaitState(ctx context.Context, target Target, addr string) (err error) {
 	node, err := target.Only(addr).Leasenode(client.WithFixedEndpoints())
 	if err != nil {
