@@ -230,7 +230,7 @@ func (b *benchmark) facts() (facts []report.Fact) {
 	)
 	keys := report.Fact{Name: "keys", Text: "a common prefix, and a hash of 32 hexadecimal digits"}
 	if b.config.orderedKeys {
-		keys.Text = "a common prefix, and a counter"
+		keys.Text = "a common prefix, and a counter; a hash in failover, at rest and in the handoffs"
 	}
 	p := b.config.plan
 	return append(facts, keys, report.Fact{
