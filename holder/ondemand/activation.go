@@ -178,7 +178,7 @@ func (a *activation[T]) beginServingLocked(callers int) (routes []*Route[T]) {
 		routes = append(routes, a.enterLocked())
 	}
 	if r.draining() {
-		a.moveLocked(ReasonDrain, r.drain.moveForLateKey(a, r.clock.Monotonic()))
+		a.moveLocked(ReasonDrain, r.drain.moveFor(a, r.clock.Monotonic()))
 	}
 	r.wg.Go(a.run)
 	return routes

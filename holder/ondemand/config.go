@@ -30,8 +30,7 @@ const (
 	// MaxAddressAge is how long other replicas keep returning an address from their caches after its
 	// replica has released its last key.
 	MaxAddressAge = time.Second
-	// DefaultDrainTimeout is the default of [Config.DrainTimeout]: half of the time that Kubernetes
-	// allows for a shutdown.
+	// DefaultDrainTimeout is the default of [Config.DrainTimeout].
 	DefaultDrainTimeout = 15 * time.Second
 
 	maxAddressBytes = 512

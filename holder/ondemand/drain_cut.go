@@ -22,7 +22,7 @@ import (
 //  3. The proxy sends SIGTERM to the application, and releases the remaining keys when it has exited.
 //
 // HandOver returns when every key has begun to stop, or is serving only because of a stream or keep. It returns at
-// DrainTimeout at the latest. If ctx ends first, it returns the cause.
+// the latest when [Replica.DrainTimeLeft] is zero. If ctx ends first, it returns the cause.
 func (r *Replica[T]) HandOver(ctx context.Context, keep func(state *T) bool) error {
 	r.mu.Lock()
 	r.ensureDrainingLocked(ctx)
@@ -42,8 +42,8 @@ func (r *Replica[T]) awaitLongRequests(ctx context.Context) error {
 }
 
 // Cut follows [Replica.HandOver] or [Replica.Drain]. It stops the remaining keys together, at a moment
-// when none has a request, or else at [Config.DrainTimeout]. It returns when no key has a caller, or with
-// the cause of ctx. It does not wait for [Config.Stop].
+// when none has a request, or else when [Replica.DrainTimeLeft] is zero. It returns when no key has a caller, or
+// with the cause of ctx. It does not wait for [Config.Stop].
 func (r *Replica[T]) Cut(ctx context.Context) error {
 	r.pauseRequests(ctx)
 
@@ -56,7 +56,7 @@ func (r *Replica[T]) Cut(ctx context.Context) error {
 // cutAllLocked makes all keys stop without waiting for their long requests.
 func (r *Replica[T]) cutAllLocked(ctx context.Context) {
 	r.ensureDrainingLocked(ctx)
-	r.drain.lateKeyTimeout = 0 // for the keys that start later
+	r.drain.keyTimeout = 0 // for the keys that start later
 	for _, a := range r.keys.byKey {
 		a.moveLocked(ReasonDrain, keystate.Immediately())
 	}

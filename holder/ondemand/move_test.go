@@ -98,6 +98,36 @@ func TestDrainOfMixedStartTimes(t *testing.T) {
 	}
 }
 
+// The last keys still admit requests long after the drain has begun, and each of those gets the whole timeout.
+func TestLateMoveOfADrainGetsTheWholeTimeout(t *testing.T) {
+	for name, drain := range map[string]func(*replica, context.Context) error{
+		"Drain": func(r *replica, ctx context.Context) error { return r.Drain(ctx) },
+		"HandOver": func(r *replica, ctx context.Context) error {
+			return errors.Join(r.HandOver(ctx, func(*int) bool { return false }), r.Cut(ctx))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withFleet(t, func(f *fleet) {
+				a := f.joinOwner(2, config{})
+				f.joinSuccessor(time.Hour, config{})
+				drained := make(chan error, 1)
+				go func() { drained <- drain(a, f.Context()) }()
+				time.Sleep(10 * time.Second)
+				finishing, endless := a.use("k/0"), a.use("k/1")
+				context.AfterFunc(endless.Context, endless.Done)
+
+				time.Sleep(ondemand.DefaultDrainTimeout - time.Second)
+				require.NoError(f, finishing.Check())
+				require.Positive(f, a.DrainTimeLeft())
+				finishing.Done()
+				time.Sleep(3 * time.Second)
+				require.Error(f, endless.Context.Err())
+				require.NoError(f, <-drained)
+			})
+		})
+	}
+}
+
 // Every fifth key starts at once, as an empty tenant does. That must not hide the queue of the others.
 func TestDrainNoticesAQueueThatSomeKeysBypass(t *testing.T) {
 	const keys = 400

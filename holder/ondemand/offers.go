@@ -134,7 +134,7 @@ func (p *placer[T]) beginMoveLocked(a *activation[T]) {
 		return
 	}
 	if r.draining() {
-		a.moveLocked(ReasonDrain, r.drain.moveFor(a))
+		r.drain.beginMoveLocked(a, p.now())
 		return
 	}
 	if r.mode == ModeEvacuating {

@@ -10,6 +10,7 @@ spec:
     metadata:
       labels: {app: tenants}
     spec:
+      terminationGracePeriodSeconds: 60 # for the handover of the keys
       securityContext:
         runAsNonRoot: true
         seccompProfile: {type: RuntimeDefault}

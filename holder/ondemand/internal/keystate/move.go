@@ -77,12 +77,14 @@ type Move struct {
 // Immediately returns a move that waits only for short requests.
 func Immediately() Move { return Move{} }
 
-// Move begins a move, or replaces the current one without extending its deadline.
+// Move begins a move, or replaces the current one. Only a move that cuts nothing can extend the deadline.
 func (k *Key) Move(m Move) {
 	switch {
 	case !k.state.Running():
 	case k.move == nil:
 		k.move = &moving{Move: m}
+	case m.Keep != nil:
+		k.move.Move = m
 	default:
 		m.Deadline = min(m.Deadline, k.move.Deadline)
 		k.move.Move = m
