@@ -212,7 +212,8 @@ func (a *app) moveKey(ctx context.Context, guest *ondemand.Guest, key, to string
 		if _, refused := errors.AsType[*ondemand.RefusedMoveError](err); refused {
 			return fmt.Errorf("%s was not moved: %w; see %s", quote.Cell(key), err, status)
 		}
-		return fmt.Errorf("the move of %s is not complete: %w; it is safe to retry, and %s shows the replicas", quote.Cell(key), err, status)
+		return fmt.Errorf("the move of %s is not complete: %w; the key may still go to the target; "+
+			"it is safe to retry, and %s shows the replicas", quote.Cell(key), err, status)
 	}
 	result := movedJSON{Key: key, From: moved.From.Address, To: moved.To.Address, Epoch: moved.Epoch}
 	return a.show(result, func(w io.Writer) {

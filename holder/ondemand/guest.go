@@ -25,6 +25,8 @@ const (
 	AnswerTimeout = 10 * time.Second
 	// repeatInterval is the time between two messages of a guest. It is below offerTimeout.
 	repeatInterval = 500 * time.Millisecond
+	// stayTimeout is how long a move that has failed waits to learn whether the owner has kept the key.
+	stayTimeout = time.Second
 	// guestPollInterval is how often a guest looks at its responses.
 	guestPollInterval = 10 * time.Millisecond
 	echoKey           = ""

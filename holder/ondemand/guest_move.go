@@ -2,6 +2,7 @@ package ondemand
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"slices"
@@ -28,7 +29,7 @@ type Moved struct {
 // key. Balancing then leaves the key there, unless the replica is offloading.
 //
 // It returns a [*RefusedMoveError] if the move cannot begin, or if a higher priority would undo it. After any other error,
-// the key may have moved or not, and it is safe to retry.
+// the key stays with its owner or goes to the target, which can happen after the return. It is safe to retry.
 func (g *Guest) Move(ctx context.Context, key, address string) (Moved, error) {
 	moved, err := g.planMove(ctx, key, address)
 	if err != nil {
@@ -100,8 +101,11 @@ func (g *Guest) handOver(ctx context.Context, key string, to Peer) (epoch uint64
 	if err := g.awaitPeer(ctx, target); err != nil {
 		return 0, &RefusedMoveError{fmt.Errorf("the replica at %q: %w", to.Address, err)}
 	}
+	claim := g.converse("", kindClaim, key)
 	defer func() {
-		if err != nil {
+		claim.end()
+		// An owner that has begun to stop cannot stay, and the target must remain first in the queue.
+		if err != nil && (claim.peer == "" || g.hasStayed(context.WithoutCancel(ctx), claim)) {
 			g.group.Send(group.Message{Peer: to.Name, Kind: kindEnd, Key: key})
 		}
 	}()
@@ -110,8 +114,6 @@ func (g *Guest) handOver(ctx context.Context, key string, to Peer) (epoch uint64
 		return 0, fmt.Errorf("the replica at %q: %w", to.Address, err)
 	}
 
-	claim := g.converse("", kindClaim, key)
-	defer func() { claim.end() }()
 	for {
 		hasGivenUp := g.count(to.Name, kindEnd, key) > ends || !target.findPeer()
 		current, err := g.get(ctx, key)
@@ -132,6 +134,25 @@ func (g *Guest) handOver(ctx context.Context, key string, to Peer) (epoch uint64
 			return 0, context.Cause(ctx)
 		}
 	}
+}
+
+// hasStayed reports whether the owner is known to serve the key, after the end of a claim.
+func (g *Guest) hasStayed(ctx context.Context, claim *conversation) bool {
+	ctx, cancel := context.WithTimeout(ctx, stayTimeout)
+	defer cancel()
+	declines := g.count(claim.peer, kindEnd, claim.key)
+	echo := rand.Text() // an ordinary echo could be that of the claim
+	g.group.Send(group.Message{Peer: claim.peer, Kind: kindPreparing, Key: claim.key})
+	defer claim.end()
+	g.group.Send(group.Message{Peer: claim.peer, Kind: kindClaim, Key: echo})
+	for g.count(claim.peer, kindEnd, echo) == 0 {
+		if !wakeup.Sleep(ctx, guestPollInterval) {
+			return false
+		}
+	}
+	current, err := g.get(ctx, claim.key) // a replica does not decline for a key that has left
+	isOwner := err == nil && current.Record.Owner == claim.owner && current.Remaining > 0
+	return isOwner && g.count(claim.peer, kindEnd, claim.key) == declines
 }
 
 // awaitPeer waits until a replica has responded.

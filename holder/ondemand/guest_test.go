@@ -202,6 +202,55 @@ func TestBalancingLeavesMovedKeys(t *testing.T) {
 	})
 }
 
+// Some keys are on the target from the beginning.
+func TestBalancingLeavesKeysThatWereMovedInPlace(t *testing.T) {
+	withFleet(t, func(f *fleet) {
+		a := f.joinOne(config{Service: "s"})
+		require.Zero(f, a.visit(16))
+		b := f.joinOne(config{Service: "s"})
+		time.Sleep(time.Minute)
+		require.Positive(f, b.Metrics().Keys)
+		for _, key := range keys(16) {
+			g, _ := f.joinGuest()
+			_, err := g.Move(f.Context(), key, b.Address())
+			require.NoError(f, err)
+		}
+		time.Sleep(time.Minute)
+		require.Zero(f, a.Metrics().Keys)
+	})
+}
+
+// The owner has a request for 2 s, and then takes 3 s to stop. All replicas want the key when it is free.
+func TestInterruptedMoveEndsAtItsTargetOrItsOrigin(t *testing.T) {
+	for _, after := range []time.Duration{time.Millisecond, time.Second, 2 * time.Second, 2500 * time.Millisecond, 4900 * time.Millisecond} {
+		withFleet(t, func(f *fleet) {
+			c := config{Service: "s", Address: "any", Keys: keys(1), Stop: sleepingHook(3*time.Second, nil)}
+			owner := f.joinOne(c)
+			f.within(ttl, owner.owns(1))
+			other, _, _, target := f.joinOne(c), f.joinOne(c), f.joinOne(c), f.joinOne(c)
+			time.AfterFunc(2*time.Second, owner.use("k/0").Done)
+			g, _ := f.joinGuest()
+			ctx, cancel := context.WithTimeout(f.Context(), after)
+			defer cancel()
+			_, err := g.Move(ctx, "k/0", target.Address())
+			require.Error(f, err)
+			g.Leave()
+
+			time.Sleep(10 * time.Second)
+			if after >= 2*time.Second {
+				require.Equal(f, 1, target.Metrics().Keys+owner.Metrics().Keys, after)
+				require.Equal(f, owner.Metrics().Moves[ondemand.ReasonRequested] > 0, target.Metrics().Keys == 1, after)
+				return
+			}
+			require.Equal(f, 1, owner.Metrics().Keys, after)
+			g, _ = f.joinGuest()
+			moved, err := g.Move(f.Context(), "k/0", other.Address())
+			require.NoError(f, err)
+			require.EqualValues(f, 2, moved.Epoch, "the first target has stopped waiting")
+		})
+	}
+}
+
 func TestMoveReportsItsFailure(t *testing.T) {
 	for name, c := range map[string]struct {
 		target config

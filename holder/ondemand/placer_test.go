@@ -78,7 +78,7 @@ func (f *fleet) join(n int, c config) (replicas []*replica) {
 		r := &replica{t: f.T, store: leasetest.NewFaulty(f.memory)}
 		r.store.FailAll(leasetest.Acquire, leasetest.Fault{DelayBefore: f.latency})
 		f.joined++
-		if c.Keys == nil {
+		if c.Keys == nil || c.Address != "" {
 			c.Address = fmt.Sprint("r", f.joined)
 		}
 		var err error
