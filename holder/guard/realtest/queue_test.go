@@ -70,7 +70,8 @@ func (d database) newQueue(t *testing.T) *queue {
 
 // check runs statement in tx, and returns the key's highest epoch.
 func (q *queue) check(tx *sql.Tx, statement string, epoch int64) (newest int64) {
-	assert.NoError(q.t, tx.QueryRowContext(q.t.Context(), statement, q.key, epoch).Scan(&newest))
+	newest, err := newestEpoch(tx.QueryRowContext(q.t.Context(), statement, q.key, epoch))
+	assert.NoError(q.t, err)
 	return newest
 }
 

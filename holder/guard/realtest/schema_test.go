@@ -87,6 +87,14 @@ func TestSchemaInPostgreSQL(t *testing.T) {
 			}
 		}
 	})
+	t.Run("former owner that ignores the result commits nothing", func(t *testing.T) {
+		key := rand.Text()
+		call(t, admin.session(t), key, 8)
+		tx := beginWith(t, admin.session(t))
+		_, err := tx.ExecContext(t.Context(), callFunction, key, 7)
+		require.ErrorContains(t, err, "LN001")
+		require.Error(t, tx.Commit())
+	})
 	// A missing header must not yield NULL, which an application could take for its own missing epoch.
 	t.Run("function rejects NULL", func(t *testing.T) {
 		for _, args := range [][]any{{nil, 1}, {"a", nil}} {

@@ -30,12 +30,21 @@ type checker func(context.Context, *sql.Tx, guard.Token) error
 
 func checkWith(statement string) checker {
 	return func(ctx context.Context, tx *sql.Tx, token guard.Token) error {
-		var newest uint64
-		if err := tx.QueryRowContext(ctx, statement, token.Key, int64(token.Epoch)).Scan(&newest); err != nil {
+		newest, err := newestEpoch(tx.QueryRowContext(ctx, statement, token.Key, int64(token.Epoch)))
+		if err != nil {
 			return err
 		}
-		return token.CheckAgainst(newest)
+		return token.CheckAgainst(uint64(newest))
 	}
+}
+
+// newestEpoch returns the key's highest epoch, which the function puts in an error if the caller's is lower.
+func newestEpoch(row *sql.Row) (newest int64, err error) {
+	err = row.Scan(&newest)
+	if stale, ok := errors.AsType[*pgconn.PgError](err); ok && stale.Code == "LN001" {
+		_, err = fmt.Sscan(stale.Message[strings.LastIndex(stale.Message, " "):], &newest)
+	}
+	return newest, err
 }
 
 // currentCheckers returns the forms of the check that end sessions.

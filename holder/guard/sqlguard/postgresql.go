@@ -18,8 +18,9 @@ import (
 //go:embed postgresql.sql
 var postgresSchema string
 
-// postgresCall ends a former owner's transactions, and waits for those that remain.
-const postgresCall = `SELECT leasenode_check($1, $2)`
+// postgresCall ends a former owner's transactions, and waits for those that remain. The setting makes it
+// return a newer epoch instead of raising an error. A third argument would need a function that an older schema lacks.
+const postgresCall = `SELECT leasenode_check($1, $2) FROM set_config('leasenode.return_epoch', 'on', true)`
 
 // postgresStatement needs no function, and only waits. The value of turn is empty, and makes
 // PostgreSQL take that lock first.

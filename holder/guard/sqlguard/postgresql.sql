@@ -59,6 +59,14 @@ BEGIN
   ON CONFLICT (lease_key) DO UPDATE SET epoch = greatest(seen.epoch, excluded.epoch)
   RETURNING seen.epoch INTO newest;
 
+  -- The error aborts the transaction even if nobody reads the result. Go's Check asks for the newer epoch instead, once.
+  IF current_setting('leasenode.return_epoch', true) = 'on' THEN
+    PERFORM set_config('leasenode.return_epoch', 'off', true);
+  ELSIF newest > token_epoch THEN
+    RAISE EXCEPTION 'epoch % of the key % is stale, because that has had epoch %', token_epoch, token_key, newest
+      USING ERRCODE = 'LN001', HINT = 'The key has a newer owner. Roll back, and stop working on it.';
+  END IF;
+
   -- This limit ends the transactions that no successor ends. A stale one only has to roll back.
   PERFORM set_config('idle_in_transaction_session_timeout', CASE WHEN newest > token_epoch THEN '1s'
     ELSE coalesce(nullif(current_setting('idle_in_transaction_session_timeout'), '0'), '30s') END, true);
