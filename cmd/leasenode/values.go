@@ -24,7 +24,8 @@ const literalFlag = "literal"
 type damage struct {
 	pattern string
 	problem string
-	inText  bool // it is also rejected in free text, which names nothing
+	inText  bool     // it is also rejected in free text, which no file provides
+	onlyIn  []string // the flags to which it applies, or nil for all values
 }
 
 // damages is never modified. The first that matches is reported.
@@ -37,8 +38,12 @@ var damages = []damage{
 	{pattern: `^["'“‘]|/"[^/]*"(/|$)`, problem: "has quotes, which files such as Docker's --env-file keep: remove them"},
 	{pattern: `\s#|^#\s`, problem: "has a comment, which an environment file keeps: move that to a line of its own"},
 	{pattern: `^[\s\p{Zs}]|\p{Zs}$`, problem: "begins or ends with white space: remove that"},
-	{pattern: `\$\{\w+\}|\$\(\w+\)|^(~|\$[A-Z_]+)/`, problem: "has a variable or ~ that was not expanded: write its value"},
+	{pattern: `\$\{\w|\$\(\w+\)|^~/|(^|/)\$[A-Z_][A-Z0-9_]*(/|$)`, problem: unexpanded},
+	// These paths are created if they do not exist, and would then get the data.
+	{pattern: `\$[A-Za-z_]|^~`, problem: unexpanded, onlyIn: []string{"data-dir", "sqlite", "sqlite-link"}},
 }
+
+const unexpanded = "has a variable or ~ that was not expanded: write its value"
 
 // checkValue rejects a damaged value of a flag or, if f is nil, an argument.
 func (a *app) checkValue(f *pflag.Flag, value string) error {
@@ -48,9 +53,11 @@ func (a *app) checkValue(f *pflag.Flag, value string) error {
 	if f != nil && isList(f) {
 		value = strings.Join(address.Items(value), " ")
 	}
-	isText := f != nil && (f.Name == "attr" || f.Name == "by")
+	isAmong := func(names ...string) bool { return f != nil && slices.Contains(names, f.Name) }
+	isText := isAmong("attr", "by", "owner")
 	for _, d := range damages {
-		if (d.inText || !isText) && regexp.MustCompile(d.pattern).MatchString(value) {
+		applies := (d.inText || !isText) && (d.onlyIn == nil || isAmong(d.onlyIn...))
+		if applies && regexp.MustCompile(d.pattern).MatchString(value) {
 			if f != nil {
 				value = address.Redact(value)
 			}

@@ -29,6 +29,10 @@ var damagedValues = map[string]string{
 	"${DIR}/a":      "not expanded",
 	"a-$(POD_NAME)": "not expanded",
 	"$HOME/a":       "not expanded",
+	"$STORE":        "not expanded",
+	"$S3_URL/a":     "not expanded",
+	"${STORE:-a}":   "not expanded",
+	"/mnt/$STAGE/a": "not expanded",
 	"~/a":           "not expanded",
 }
 
@@ -51,7 +55,7 @@ func TestDamagedValueIsRejectedInEveryFlagAndVariable(t *testing.T) {
 	t.Chdir(t.TempDir())
 	flags, variables := 0, 0
 	eachFlag(func(cmd *cobra.Command, f *pflag.Flag) {
-		if f.Name == "attr" || f.Name == "by" { // free text
+		if f.Name == "attr" || f.Name == "by" || f.Name == "owner" { // free text
 			return
 		}
 		flags++
@@ -81,6 +85,20 @@ func TestDamagedValueIsRejectedInEveryFlagAndVariable(t *testing.T) {
 	assert.Greater(t, variables, 50)
 }
 
+func TestAnyVariableIsRejectedInAPathThatGetsData(t *testing.T) {
+	t.Chdir(t.TempDir())
+	store, _ := pausedStore()
+	for _, value := range []string{"$store", "notes-$STAGE", "s3://$Bucket/notes", "~", "~ann/notes"} {
+		for _, args := range [][]string{{"proxy", "--sqlite"}, {"proxy", "--sqlite-link"}, {"serve", "--data-dir"}} {
+			got := invocation{}.run(append(args, value)...)
+			assert.Equal(t, exitUsage, got.code, args)
+			assert.Contains(t, got.stderr, "not expanded", args)
+		}
+		got := invocation{cluster: fakeCluster{Store: store}}.run("acquire", value, "--owner", `"Jenkins" build #42`)
+		assert.Equal(t, exitOK, got.code, got.stderr)
+	}
+}
+
 func TestDamagedValueIsRejectedUnlessItIsLiteral(t *testing.T) {
 	store, _ := pausedStore()
 	cluster := fakeCluster{Store: store}
@@ -88,7 +106,6 @@ func TestDamagedValueIsRejectedUnlessItIsLiteral(t *testing.T) {
 		for _, got := range []outcome{
 			invocation{}.run("lock", value, "--", "true"),
 			invocation{}.run("get", "--", value),
-			invocation{}.run("acquire", "k", "--owner", value),
 			invocation{env: []string{"LEASENODE_LITERAL=true"}}.run("get", value, "--literal=false"),
 			invocation{env: []string{"LEASENODE_SQLITE=" + value}}.run("proxy"),
 		} {
