@@ -5,6 +5,8 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -35,6 +37,16 @@ func testUploads(t *testing.T, binaries *proctest.Binaries) {
 			d.checkUploads()
 		})
 	}
+	t.Run("django on a server that hides its name", func(t *testing.T) {
+		t.Parallel()
+		d := newDeployment(t, binaries.Leasenode(t), recipes[0])
+		settings := filepath.Join(t.TempDir(), "hidden.py")
+		require.NoError(t, os.WriteFile(settings, []byte("import gunicorn\ngunicorn.SERVER = 'web'\n"), 0o644))
+		d.server = "gunicorn --bind 127.0.0.1:$PORT --threads 8 --config " + settings + " notes.wsgi:application"
+		r := d.startReplica(d.copyRecipe())
+		require.NoError(t, d.addNote("customer-1", "first"))
+		require.Equal(t, http.StatusLengthRequired, d.upload(r, 1, "second", 300*time.Millisecond))
+	})
 }
 
 // checkUploads checks that the tenant's notes are exactly the uploads that were acknowledged. It sends each to the

@@ -45,6 +45,8 @@ def middleware(get_response):
     def handle(request):
         if request.path == "/leasenode":
             return callback(request)
+        if "Transfer-Encoding" in request.headers:  # Django would read an empty body
+            return HttpResponse(status=411)
         with database(request.headers.get("Leasenode-Database", "")):
             return get_response(request)
 
