@@ -53,6 +53,8 @@ type account struct {
 
 // admission shares the proxy's resources between its clients. It is safe for concurrent use.
 type admission struct {
+	window int64 // see streamWindow
+
 	pacer                                       *pace.Pacer
 	accepts, reads, requests, starts, responses *pace.Queue
 
@@ -66,10 +68,11 @@ type admission struct {
 	accounts *simplelru.LRU[string, *account] // by key, which is "" for requests without one
 }
 
-func newAdmission(places core.Places, processors int) *admission {
+func newAdmission(places core.Places, processors int, window int64) *admission {
 	pacer := pace.New(processors)
 	accounts, _ := simplelru.NewLRU[string, *account](maxAccounts, nil) // fails only for a size below 1
 	return &admission{
+		window:    window,
 		pacer:     pacer,
 		accepts:   pacer.NewQueue(0),
 		reads:     pacer.NewQueue(0),
@@ -131,10 +134,9 @@ func (a *admission) accountOf(key string) (_ *account, known bool) {
 
 func (a *admission) enterAs(req *request, place core.Place, flow *pace.Flow, cost pace.Cost) error {
 	place.Connection = &req.conn.places
-	req.windowBytes = initialWindowBytes(req)
-	place.Bytes = requestBytes + int64(req.headerBytes) + req.windowBytes
+	place.Bytes = requestBytes + int64(req.headerBytes) + a.uploadWindow(req)
 	if isGRPC(req.in.Header) {
-		place.Bytes += responseWindow
+		place.Bytes += a.window // for the response
 	}
 	if !req.isStreamed() {
 		place.Bytes += req.in.ContentLength
@@ -160,16 +162,13 @@ func (a *admission) enterAs(req *request, place core.Place, flow *pace.Flow, cos
 // cluster grants leases in bursts.
 func (a *admission) awaitStart() { a.starts.Wait(&a.starting, startCost) }
 
-// resizeWindow sets how much of the place of req is for its unread HTTP/2 body. It fails if that would exceed a limit, or
-// if req has left.
-func (a *admission) resizeWindow(req *request, bytes int64) bool {
+// shrink frees a part of the place of req, if it still has one.
+func (a *admission) shrink(req *request, bytes int64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if req.place == (core.Place{}) || !a.places.Resize(&req.place, bytes-req.windowBytes) {
-		return false
+	if req.place != (core.Place{}) {
+		a.places.Shrink(&req.place, bytes)
 	}
-	req.windowBytes = bytes
-	return true
 }
 
 // leave frees the place of req, if it has one.

@@ -57,7 +57,6 @@ var failureRules = []failureRule{
 	{"overloaded", is(errSpoolFailed), unavailable(errSpoolFailed.Error() + seeLog)},
 	{"application_unavailable", is(errUnreachable), unavailable(errUnreachable.Error())},
 	{"overloaded", is(errTooManyRequests), unavailable(errTooManyRequests.Error())},
-	{"overloaded", is(errNoWindow), unavailable(errNoWindow.Error())},
 	{"overloaded", is(errOverloaded), unavailable(errOverloaded.Error())},
 	{"capacity", isExhausted, unavailable("the replica or the cluster has no capacity for another key")},
 	{"no_owner", isAny, unavailable("no replica that owns the key can be reached" + seeLog)},

@@ -88,9 +88,6 @@ func (f failure) text() string {
 
 // respond records err, and sends the client the [failure] for it.
 func (p *proxy) respond(req *request, err error) {
-	if req.lacksWindow() && classify(err).status != http.StatusBadGateway {
-		err = errNoWindow // any other is only a consequence
-	}
 	f := classify(err)
 	p.record(req, f, err)
 	if isGRPC(req.in.Header) {
@@ -110,14 +107,11 @@ func (p *proxy) respond(req *request, err error) {
 // record counts and logs a failure, unless the client has left. For a client's mistake it does not log
 // the error, which can quote a session ID.
 func (p *proxy) record(req *request, f failure, err error) {
-	if req.in.Context().Err() != nil && !req.lacksWindow() {
+	if req.in.Context().Err() != nil {
 		req.access.reason = clientLeft
 		return
 	}
 	req.access.reason = f.reason
-	if req.lacksWindow() && !errors.Is(err, errNoWindow) {
-		err = fmt.Errorf("%w: %w", err, errNoWindow)
-	}
 	p.metrics.failures.WithLabelValues(f.reason).Inc()
 	fields := []any{"status", f.status, "reason", f.reason}
 	if f.status < http.StatusInternalServerError {

@@ -14,28 +14,24 @@ import (
 //
 // The lane then passes to another key. If it were closed instead, each occasional call would leave a port in TIME_WAIT.
 
-const (
-	// maxLanes leaves room in an application that has the common limit of 1,024 descriptors. Further keys share lanes.
-	maxLanes = 512
-	// responseWindow is how much of a gRPC response the proxy buffers for a client that is not reading. The application
-	// is near, so a small window is fast enough.
-	responseWindow = 64 << 10
-)
+// maxLanes leaves room in an application that has the common limit of 1,024 descriptors. Further keys share lanes.
+const maxLanes = 512
 
-// newGRPCTransport returns a transport for unencrypted HTTP/2.
-func newGRPCTransport(dial dialFunc) httponce.Transport {
+// newGRPCTransport returns a transport for unencrypted HTTP/2, which buffers up to window bytes of each response.
+func newGRPCTransport(dial dialFunc, window int64) httponce.Transport {
 	var h2c http.Protocols
 	h2c.SetUnencryptedHTTP2(true)
 	return httponce.NewTransport(&http.Transport{
 		DialContext: dial,
 		Protocols:   &h2c,
-		HTTP2:       &http.HTTP2Config{MaxReceiveBufferPerStream: responseWindow},
+		HTTP2:       &http.HTTP2Config{MaxReceiveBufferPerStream: int(window)},
 	})
 }
 
 // lanes assigns lanes to keys. It is safe for concurrent use.
 type lanes struct {
-	dial dialFunc
+	dial   dialFunc
+	window int64
 
 	mu    sync.Mutex
 	all   []*lane
@@ -52,7 +48,9 @@ type laneUse struct {
 	calls int
 }
 
-func newLanes(dial dialFunc) *lanes { return &lanes{dial: dial, byKey: map[string]*laneUse{}} }
+func newLanes(dial dialFunc, window int64) *lanes {
+	return &lanes{dial: dial, window: window, byKey: map[string]*laneUse{}}
+}
 
 // send sends a call of key, which keeps its lane until ctx ends. See [httponce.Transport.Send].
 func (ls *lanes) send(ctx context.Context, key string, r *http.Request) (*http.Response, error) {
@@ -88,7 +86,7 @@ func (ls *lanes) chooseLocked() *lane {
 		}
 	}
 	if len(ls.all) < maxLanes {
-		best = &lane{transport: newGRPCTransport(ls.dial)}
+		best = &lane{transport: newGRPCTransport(ls.dial, ls.window)}
 		ls.all = append(ls.all, best)
 	}
 	return best

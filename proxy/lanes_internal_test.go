@@ -8,7 +8,7 @@ import (
 )
 
 func TestLanesAreLimitedAndSharedEvenly(t *testing.T) {
-	ls := newLanes(nil)
+	ls := newLanes(nil, minWindow)
 	keys := map[*lane]int{}
 	for i := range 3 * maxLanes {
 		keys[ls.enter(fmt.Sprint(i))]++

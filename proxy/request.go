@@ -41,15 +41,13 @@ type request struct {
 	ownerHint   string // what the owner's start was waiting for when it last rejected the request
 
 	headerBytes int
-	place       core.Place // zero if it has none; once it is admitted, admission.mu guards this and windowBytes
-	windowBytes int64      // the part of place that is for an unread HTTP/2 body
+	place       core.Place // zero if it has none; once it is admitted, admission.mu guards this
 	pacing      pacing
 	admitted    bool // it is valid, and was not shed
 
 	body         clientBody
-	watched      *watchedBody // the source of body, or nil
-	buffered     []byte       // the whole body, unless it is streamed
-	bodyConsumed bool         // a hop has read from a streamed body, so no other can be tried
+	buffered     []byte // the whole body, unless it is streamed
+	bodyConsumed bool   // a hop has read from a streamed body, so no other can be tried
 
 	forwarding context.Context // of the current hop; its end closes a hijacked connection
 	hijacked   bool
@@ -67,10 +65,6 @@ func newRequest(w http.ResponseWriter, r *http.Request) *request {
 	req.headerBytes = headerBytes(r)
 	req.noteSent(core.Never)
 	req.body.source = r.Body
-	if needsWatching(r) {
-		req.watched, req.in = newWatchedBody(r)
-		req.body.source = req.watched
-	}
 	req.body.meter = &req.meter
 	req.body.fullyRead.Store(r.ContentLength == 0)
 	if conn := req.unframedConn(); conn != nil {
@@ -189,9 +183,6 @@ func (p *proxy) finishRequest(req *request) {
 	if req.hijacked {
 		return
 	}
-	if req.watched != nil {
-		req.watched.close()
-	}
 	if req.isUploading() {
 		// A hop may have left a read behind. net/http would interrupt it too, but then clear the deadline.
 		_ = req.controller().SetReadDeadline(time.Now())
@@ -291,7 +282,7 @@ type clientBody struct {
 	meter     *clientMeter
 	mayIdle   bool // it is a gRPC stream, whose pauses are for the application to limit
 	fullyRead atomic.Bool
-	atEnd     func() // called when a read reaches the end; may be nil
+	atEnd     func() // called when a read first reaches the end; may be nil
 
 	mu     sync.Mutex // held during Read
 	source io.Reader  // nil after close
@@ -313,6 +304,7 @@ func (b *clientBody) Read(p []byte) (int, error) {
 		b.fullyRead.Store(true)
 		if b.atEnd != nil {
 			b.atEnd()
+			b.atEnd = nil
 		}
 	}
 	return n, err

@@ -33,7 +33,7 @@ type appServer struct {
 func (a *application) beginServer() *appServer {
 	s := &appServer{app: a}
 	s.alive, s.end = context.WithCancelCause(a.servers)
-	s.upstream = newUpstream(s.dial)
+	s.upstream = newUpstream(s.dial, streamWindow(a.system.memory))
 	if a.Command != nil {
 		s.haveExited, s.identifyErr = a.system.findServer(a.port())
 	}

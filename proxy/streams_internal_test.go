@@ -12,7 +12,6 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/polltest"
@@ -28,7 +27,7 @@ func (b endlessBody) Read(p []byte) (int, error) {
 
 // All streams of a connection but one have an upload that nobody reads. The last must still be able to send a body.
 func TestUnreadUploadsBlockNoOtherStream(t *testing.T) {
-	p := &proxy{Config: &Config{Log: slog.New(slog.DiscardHandler)}}
+	p := &proxy{Config: &Config{Log: slog.New(slog.DiscardHandler)}, admission: &admission{window: maxWindow}}
 	var h2c http.Protocols
 	h2c.SetUnencryptedHTTP2(true)
 	server := httptest.NewUnstartedServer(nil)
@@ -70,41 +69,10 @@ func TestUnreadUploadsBlockNoOtherStream(t *testing.T) {
 		uploads.Go(func() { _, _ = post("/unread", endlessBody{&read}) })
 	}
 	polltest.Eventually(t, polltest.Limit(), "every upload has filled its window", func() bool {
-		return read.Load() > (maxStreams-1)*streamWindow
+		return read.Load() > (maxStreams-1)*maxWindow
 	})
-	body := strings.Repeat("x", 2*streamWindow)
+	body := strings.Repeat("x", 2*maxWindow)
 	echo, err := post("/", strings.NewReader(body))
 	require.NoError(t, err)
 	require.True(t, echo == body)
-}
-
-// net/http stores the trailers during the read that ends a body. If the handler is copying its request at that moment,
-// and both have the same map, the process dies.
-func TestReadingAheadLeavesTheRequestAlone(t *testing.T) {
-	var h2c http.Protocols
-	h2c.SetUnencryptedHTTP2(true)
-	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		body, in := newWatchedBody(r)
-		defer body.close()
-		before := in.Clone(in.Context())
-		body.start(func(int64) bool { return true })
-		_, _ = io.Copy(w, body)
-		assert.Equal(t, "1", r.Trailer.Get("Checksum"))
-		assert.Equal(t, before.Trailer, in.Trailer)
-	}))
-	server.Config.Protocols = &h2c
-	server.Start()
-	defer server.Close()
-	transport := &http.Transport{Protocols: &h2c}
-	defer transport.CloseIdleConnections()
-
-	request, err := http.NewRequestWithContext(t.Context(), http.MethodPost, server.URL, io.MultiReader(strings.NewReader("x")))
-	require.NoError(t, err)
-	request.Trailer = http.Header{"Checksum": {"1"}}
-	response, err := transport.RoundTrip(request)
-	require.NoError(t, err)
-	defer response.Body.Close()
-	echoed, err := io.ReadAll(response.Body)
-	require.NoError(t, err)
-	require.Equal(t, "x", string(echoed))
 }

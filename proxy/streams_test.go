@@ -123,20 +123,31 @@ func TestTenantsTakeTurnsOnAGRPCConnection(t *testing.T) {
 }
 
 // What a client can send without a reader is what it can send in one round trip.
-func TestHTTP2UploadHasAWindowOfOneMiB(t *testing.T) {
-	simulate(t, func(s *service) {
-		s.config.Callback = "/hook"
-		r := s.start()
-		r.handle("start", func(_ http.ResponseWriter, request *http.Request) { wakeup.Sleep(request.Context(), 10*time.Second) })
-		s.client = s.newHTTP2Client()
-		var body zeros
-		s.beginCall(r.newPost("/t/a/", &body))
-		require.InDelta(s, 1<<20+32<<10, body.read.Load(), 32<<10)
-	})
+// The same goes for an application whose client does not read.
+func TestWindowsGrowWithTheMemory(t *testing.T) {
+	for memory, window := range map[int64]int64{0: 1 << 20, 256 << 20: 64 << 10, 2 << 30: 256 << 10, 64 << 30: 1 << 20} {
+		simulate(t, func(s *service) {
+			s.machine.Memory, s.config.Callback = memory, "/hook"
+			r := s.start()
+			var uploaded, downloaded zeros
+			r.handle("download", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.Copy(w, &downloaded) })
+			s.client = s.newHTTP2Client()
+			s.client.Transport.(*http.Transport).HTTP2 = &http.HTTP2Config{MaxReceiveBufferPerStream: 16 << 10}
+			response, err := s.client.Do(r.grpcCall("/t/a/download", unsized(10)))
+			require.NoError(s, err)
+			defer response.Body.Close()
+
+			r.handle("start", func(_ http.ResponseWriter, request *http.Request) { wakeup.Sleep(request.Context(), 10*time.Second) })
+			s.beginCall(r.newPost("/t/b/", &uploaded))
+			require.InDelta(s, window+32<<10, uploaded.read.Load(), 32<<10, "memory %d", memory)
+			require.InDelta(s, window+96<<10, downloaded.read.Load(), 96<<10, "memory %d", memory)
+		})
+	}
 }
 
-// Requests get half of 16 MiB, and one key three quarters of that, which is enough for six windows.
+// Requests get half of 16 MiB, and one key three quarters of that. Each takes 96 KiB, and one or two buffers of 64 KiB.
 func TestUnreadHTTP2UploadsCountAsMemory(t *testing.T) {
+	admitted := map[string]int{"with a length": 39, "without": 28, "gRPC": 28}
 	for name, upload := range map[string]func(*replica) *http.Request{
 		"with a length": func(r *replica) *http.Request { return r.newPost("/t/slow/read", bytes.NewReader(make([]byte, 2<<20))) },
 		"without":       func(r *replica) *http.Request { return r.newPost("/t/slow/read", unsized(2<<20)) },
@@ -156,7 +167,7 @@ func TestUnreadHTTP2UploadsCountAsMemory(t *testing.T) {
 				})
 				s.client = s.newHTTP2Client()
 				var waiting []<-chan string
-				for range 20 {
+				for range 50 {
 					result := s.beginCall(upload(r))
 					if len(result) == 0 {
 						waiting = append(waiting, result)
@@ -164,7 +175,7 @@ func TestUnreadHTTP2UploadsCountAsMemory(t *testing.T) {
 						require.Contains(s, <-result, `details="overloaded"`)
 					}
 				}
-				require.InDelta(s, 5.5, len(waiting), 0.5)
+				require.InDelta(s, admitted[name], len(waiting), 1)
 				require.Equal(s, "200 r1", r.get("/t/a/"))
 
 				for _, result := range waiting {
@@ -185,41 +196,36 @@ func TestWindowCountsOnlyUntilTheUploadHasEnded(t *testing.T) {
 		r := s.startWithKeys()
 		r.handle("wait", readBody)
 		s.client = s.newHTTP2Client()
-		for range 10 {
+		for range 22 { // with their windows, 16 of each would fit
 			s.beginCall(r.newPost("/t/a/wait?20s", bytes.NewReader(make([]byte, 2<<20))))
 			s.beginCall(r.grpcCall("/t/a/wait?20s", unsized(2<<20)))
 		}
-		require.EqualValues(s, 20, r.open.Load())
+		require.EqualValues(s, 44, r.open.Load())
 	})
 }
 
-// Idle streams are cheap, so many are admitted. They must not all be able to fill their windows later.
-func TestGRPCStreamCountsItsWindowOnlyOnceItIsUsed(t *testing.T) {
+// Idle streams take the memory that they may need, so that all can fill their windows later.
+func TestAdmittedStreamIsNotCutForMemory(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.machine.Memory = 16 << 20
 		r := s.startWithKeys()
 		s.client = s.newHTTP2Client()
 		flood := make(chan struct{})
-		var results []<-chan string
-		for range 20 {
+		var admitted []<-chan string
+		for range 40 {
 			body := io.MultiReader(unsized(100), gatedReader{flood}, new(zeros))
-			results = append(results, s.beginCall(r.grpcCall("/t/a/wait?20s", body)))
-		}
-		require.EqualValues(s, 20, r.open.Load())
-
-		close(flood)
-		time.Sleep(time.Second)
-		cut := 0
-		for _, result := range results {
-			if len(result) > 0 {
-				require.Contains(s, <-result, `details="outcome_unknown"`)
-				cut++
+			if result := s.beginCall(r.grpcCall("/t/a/wait?20s", body)); len(result) == 0 {
+				admitted = append(admitted, result)
 			}
 		}
-		require.InDelta(s, 16, cut, 2)
-		require.EqualValues(s, 20-cut, r.open.Load())
-		require.Contains(s, r.log.String(), "too many unread uploads")
+		close(flood)
+		require.InDelta(s, 28, len(admitted), 1)
+		time.Sleep(5 * time.Second)
+		require.EqualValues(s, len(admitted), r.open.Load())
 		require.Equal(s, "200 r1", r.get("/t/b/"))
+		for _, result := range admitted {
+			require.Equal(s, "200", <-result)
+		}
 	})
 }
 
@@ -231,56 +237,33 @@ func (r gatedReader) Read([]byte) (int, error) {
 	return 0, io.EOF
 }
 
-func TestUnreadGRPCResponseTakesLittleMemory(t *testing.T) {
+// All streams keep sending messages of mixed sizes, some of which exceed a window.
+func TestBusyGRPCStreamsAreNotCut(t *testing.T) {
 	simulate(t, func(s *service) {
-		r := s.start()
-		var sent zeros
-		r.handle("download", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.Copy(w, &sent) })
-		s.client = s.newHTTP2Client()
-		s.client.Transport.(*http.Transport).HTTP2 = &http.HTTP2Config{MaxReceiveBufferPerStream: 16 << 10}
-		response, err := s.client.Do(r.grpcCall("/t/a/download", unsized(10)))
-		require.NoError(s, err)
-		defer response.Body.Close()
-		time.Sleep(time.Second)
-		require.Less(s, sent.read.Load(), int64(256<<10))
-	})
-}
-
-// The memory has room for six windows. Each stream needs one for a moment, and then stays open for small messages.
-func TestGRPCStreamGivesItsWindowBack(t *testing.T) {
-	for _, size := range []int{32 << 10, 64 << 10, 2 << 20} {
-		t.Run(fmt.Sprint(size), func(t *testing.T) {
-			simulate(t, func(s *service) {
-				s.machine.Memory = 16 << 20
-				r := s.startWithKeys()
-				r.handle("echo", func(w http.ResponseWriter, request *http.Request) {
-					for err := error(nil); err == nil; {
-						_ = http.NewResponseController(w).Flush()
-						part := make([]byte, 16<<10)
-						var n int
-						n, err = request.Body.Read(part)
-						_, _ = w.Write(part[:n])
-					}
-				})
-				s.client = s.newHTTP2Client()
-				var streams []func(size int)
-				for range 12 {
-					streams = append(streams, r.openEcho("/t/a/echo"))
-				}
-				for range 2 {
-					for _, echo := range streams {
-						echo(size)
-						for range 10 {
-							time.Sleep(200 * time.Millisecond)
-							for _, other := range streams {
-								other(10)
-							}
-						}
-					}
-				}
-			})
+		s.machine.Memory = 16 << 20
+		r := s.startWithKeys()
+		r.handle("echo", func(w http.ResponseWriter, request *http.Request) {
+			for err := error(nil); err == nil; {
+				_ = http.NewResponseController(w).Flush()
+				part := make([]byte, 16<<10)
+				var n int
+				n, err = request.Body.Read(part)
+				_, _ = w.Write(part[:n])
+			}
 		})
-	}
+		s.client = s.newHTTP2Client()
+		var streams []func(size int)
+		for range 20 {
+			streams = append(streams, r.openEcho("/t/a/echo"))
+		}
+		sizes := []int{70_000, 10, 33 << 10, 1 << 20}
+		for round := range 5 {
+			for i, echo := range streams {
+				echo(sizes[(round+i)%len(sizes)])
+			}
+			time.Sleep(700 * time.Millisecond)
+		}
+	})
 }
 
 // openEcho opens a gRPC stream. The result sends that many bytes, and requires that they come back.
@@ -298,24 +281,4 @@ func (r *replica) openEcho(target string) (echo func(size int)) {
 		require.NoError(r.s, err, "trailers: %v", response.Trailer)
 		require.True(r.s, bytes.Equal(sent, got))
 	}
-}
-
-// A stream that has given its window back must be watched again.
-func TestGRPCStreamPaysForItsWindowAgain(t *testing.T) {
-	simulate(t, func(s *service) {
-		s.machine.Memory = 16 << 20
-		r := s.startWithKeys()
-		r.handle("wait", func(_ http.ResponseWriter, request *http.Request) { _, _ = io.CopyN(io.Discard, request.Body, 2<<20) })
-		s.client = s.newHTTP2Client()
-		flood := make(chan struct{})
-		for range 20 {
-			s.beginCall(r.grpcCall("/t/a/wait?5m", io.MultiReader(unsized(2<<20), gatedReader{flood}, new(zeros))))
-			time.Sleep(3 * time.Second)
-		}
-		open := r.open.Load()
-		close(flood)
-		require.EqualValues(s, 20, open)
-		time.Sleep(10 * time.Second)
-		require.InDelta(s, 3, r.open.Load(), 2)
-	})
 }

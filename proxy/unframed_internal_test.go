@@ -77,7 +77,7 @@ func TestSurvivalCheckCutsOnlyForADeadServer(t *testing.T) {
 					}
 					open++
 					return &scriptedConn{err: next.read, stalls: next.stalls, open: &open}, nil
-				})
+				}, minWindow)
 				began := time.Now()
 				err := u.checkSurvival(t.Context(), "app:80")
 				require.Equal(t, tt.dead, err != nil, "%v", err)

@@ -32,7 +32,7 @@ func newCheckedServer(t *testing.T) *checkedServer {
 			s.sources[uint64(conn.LocalAddr().(*net.TCPAddr).Port)] = true
 		}
 		return conn, err
-	})
+	}, minWindow)
 	return s
 }
 

@@ -33,22 +33,7 @@ func NewPlaces(count int, bytes int64) Places {
 
 // Take takes a place, unless that would exceed a limit.
 func (p *Places) Take(place Place) bool {
-	return p.addIfFree(place, max(place.Bytes, p.minBytes))
-}
-
-// Resize adds bytes, which may be negative, to a place that was taken. It fails if growing would exceed a limit.
-func (p *Places) Resize(place *Place, bytes int64) bool {
-	more := max(place.Bytes+bytes, p.minBytes) - max(place.Bytes, p.minBytes)
-	if more <= 0 {
-		p.add(*place, more)
-	} else if !p.addIfFree(*place, more) {
-		return false
-	}
-	place.Bytes += bytes
-	return true
-}
-
-func (p *Places) addIfFree(place Place, bytes int64) bool {
+	bytes := max(place.Bytes, p.minBytes)
 	if bytes > p.free || place.Key.bytes >= keyFactor*p.free || place.Connection.bytes >= connectionFactor*p.free {
 		return false
 	}
@@ -57,6 +42,13 @@ func (p *Places) addIfFree(place Place, bytes int64) bool {
 	}
 	p.add(place, bytes)
 	return true
+}
+
+// Shrink frees some bytes of a place that was taken.
+func (p *Places) Shrink(place *Place, bytes int64) {
+	p.Release(*place)
+	place.Bytes -= bytes
+	p.add(*place, max(place.Bytes, p.minBytes))
 }
 
 // Release frees a place that was taken.
