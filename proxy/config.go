@@ -178,6 +178,8 @@ type Grant struct {
 type system struct {
 	listen func(network, address string) (net.Listener, error)
 	dial   dialFunc
+	// profilesAddr is where the profiles are served.
+	profilesAddr string
 	// checkBind returns an error if listen would fail.
 	checkBind func(address string) error
 	// findServer finds the command's processes that listen on port. exited reports whether they are all gone.
@@ -211,6 +213,7 @@ type dialFunc = func(ctx context.Context, network, address string) (net.Conn, er
 func newSystem() *system {
 	return &system{
 		listen:             net.Listen,
+		profilesAddr:       "127.0.0.1:0",
 		checkBind:          checkBind,
 		dial:               dialTCP,
 		descriptors:        connlimit.Descriptors(),

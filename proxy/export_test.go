@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"os"
+	"strings"
 	"syscall"
 	"time"
 
@@ -25,6 +26,7 @@ func (c *Config) Simulate(network *pipenet.Network, clock lease.Clock, descripto
 		descriptors: descriptors,
 		processors:  1,
 	}
+	c.system.profilesAddr = strings.Replace(c.MetricsAddr, ":81", ":83", 1)
 	c.SimulateMachine(Machine{})
 	c.system.decideHealth = health.Decide
 	c.system.checkBind = func(address string) error {

@@ -5,7 +5,6 @@ import (
 	"math"
 	"net"
 	"net/http"
-	"strings"
 	"time"
 
 	"github.com/KimMachineGun/automemlimit/memlimit"
@@ -52,13 +51,13 @@ func (p *proxy) measureBacklog(interval time.Duration) bool {
 // newMetricsServer returns the server of --metrics-addr.
 //
 // That port needs no authentication, so it is rate-limited. Each client address has a budget of CPU time, to which
-// every request is charged, and a scrape or a profile costs extra. A request over the budget waits, or is dropped.
+// every request is charged, and a scrape costs extra. A request over the budget waits, or is dropped.
 func (p *proxy) newMetricsServer() *http.Server {
 	type limitedKey struct{}
 	next := p.metricsHandler()
 	server := p.newServer(p.MetricsAddr, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var cost time.Duration
-		if r.URL.Path == "/metrics" || strings.HasPrefix(r.URL.Path, profilesPath) {
+		if r.URL.Path == "/metrics" {
 			cost = connlimit.ScrapeCost
 		}
 		conn := r.Context().Value(limitedKey{}).(*connlimit.Conn)

@@ -2,10 +2,7 @@ package proxy
 
 import (
 	"fmt"
-	"net"
 	"net/http"
-	"net/url"
-	"strings"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
@@ -13,7 +10,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/leasenode/leasenode/holder/holdermetrics"
-	"github.com/leasenode/leasenode/internal/base/profiles"
 	"github.com/leasenode/leasenode/proxy/internal/health"
 )
 
@@ -29,30 +25,10 @@ func (p *proxy) metricsHandler() http.Handler {
 	})
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
 	mux.HandleFunc("GET /readyz", p.serveReadiness)
-	mux.Handle("GET "+profilesPath, restrictToHost(profiles.Handler()))
-	return mux
-}
-
-const profilesPath = "/debug/pprof/"
-
-// restrictToHost serves only callers on this host. It takes the place of a node's credentials, which the proxy's metrics
-// port lacks, although load balancers must reach it. The Host header excludes a web page that has pointed its own name
-// at loopback.
-func restrictToHost(next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !isLoopback(r.RemoteAddr) || !isLoopback(r.Host) {
-			http.Error(w, "the proxy serves profiles only on loopback; request them from localhost, "+
-				"on its host or through a forwarded port", http.StatusForbidden)
-			return
-		}
-		next.ServeHTTP(w, r)
+	mux.HandleFunc("GET /debug/pprof/", func(w http.ResponseWriter, _ *http.Request) {
+		http.Error(w, `the profiles have a loopback port of their own; find "serving profiles" in the proxy's log`, http.StatusNotFound)
 	})
-}
-
-// isLoopback reports whether a host or host:port is on loopback, without resolving it.
-func isLoopback(address string) bool {
-	host := (&url.URL{Host: address}).Hostname()
-	return strings.EqualFold(host, "localhost") || net.ParseIP(host).IsLoopback()
+	return mux
 }
 
 // processMetrics are the metrics that outlive a restart of the application.

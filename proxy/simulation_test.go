@@ -37,7 +37,7 @@ import (
 // processes.
 //
 // Replicas are named r1, r2 and so on, in the order in which they start. Each has its proxy on port 80, its metrics
-// on port 81, and its application on port 82.
+// on port 81, its application on port 82, and its profiles on port 83.
 //
 // A request's URL tells the application what to do. It is /t/KEY/ACTION?DURATION, or /public/ACTION?DURATION for a
 // request without a key:

@@ -1,0 +1,29 @@
+package proxy_test
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+)
+
+// A relay to the metrics port connects from loopback, and can name it in the Host header.
+func TestProfilesAreServedOnlyOnTheirOwnPort(t *testing.T) {
+	simulate(t, func(s *service) {
+		s.logsInfo = true
+		r := s.start()
+		assert.Regexp(s, `serving profiles.*r1:83/debug/pprof/`, r.log.String())
+		for _, c := range []struct{ port, host, profile, want string }{
+			{":83", "localhost:8081", "goroutine?debug=1", "200 "},
+			{":83", "127.0.0.1:8081", "heap?debug=1", "200 "},
+			{":83", "[::1]:8081", "", "200 "},
+			{":83", "localhost", "cmdline", "404 "},
+			{":83", "rebound.example:8081", "goroutine", "403 "},
+			{":83", "localhost.example", "", "403 "},
+			{":81", "127.0.0.1:8081", "goroutine?debug=1", `404 .*"serving profiles"`},
+		} {
+			request := r.request(c.port + "/debug/pprof/" + c.profile)
+			request.Host = c.host
+			assert.Regexp(s, "^"+c.want, s.do(request), "%+v", c)
+		}
+	})
+}
