@@ -13,6 +13,7 @@ import (
 	"github.com/gofrs/flock"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/local"
 )
 
 // An application with a fixed path reaches its local copy through a symbolic link. SQLite resolves that before it names
@@ -20,6 +21,9 @@ import (
 //
 // The link may be in a directory that all replicas share. So only the owner of the lease changes it, and nobody removes
 // it. A link that is left over leads nowhere, which also keeps the application from creating a database in its place.
+//
+// That lease excludes nobody who has another key. So a link stays while it leads to the open database of another key,
+// whose application would otherwise write to this one's.
 
 // The messages of these errors name the remedy, and contain no path.
 var (
@@ -29,8 +33,9 @@ var (
 	// ErrLinkReplaced means that the application may have written to another file than the local copy.
 	ErrLinkReplaced = errors.New("the link of --sqlite-link was replaced or removed, so writes to that path are not stored; " +
 		"the application must change its database only through SQLite")
-	// ErrLinkInUse means that another command has the link.
-	ErrLinkInUse = errors.New("another command uses this --sqlite-link; run one at a time, or give each a path of its own")
+	// ErrLinkInUse means that another command, or the leader of another service, has the link.
+	ErrLinkInUse = errors.New("another command or service uses this --sqlite-link; " +
+		"run one at a time, or give each a path of its own")
 )
 
 const (
@@ -47,10 +52,11 @@ func CheckLink(path string) error {
 	return os.Remove(draft)
 }
 
-// LockLink reserves path for one command, until unlock is called or the process exits. Two commands with one link would
-// both write to the tenant of the later. It waits for another command until ctx ends, and then returns [ErrLinkInUse]. It
-// also returns the errors of [CheckLink], and leaves an empty file beside path.
-func LockLink(ctx context.Context, path string) (unlock func(), err error) {
+// LockLink reserves path for one command on key, until unlock is called or the process exits. Two commands with one link
+// would both write to the tenant of the later. It waits for another command until ctx ends, and then returns
+// [ErrLinkInUse], as it does immediately for the leader of another key. It also returns the errors of [CheckLink], and
+// leaves an empty file beside path.
+func LockLink(ctx context.Context, path, key string) (unlock func(), err error) {
 	if err := CheckLink(path); err != nil {
 		return nil, err
 	}
@@ -61,7 +67,19 @@ func LockLink(ctx context.Context, path string) (unlock func(), err error) {
 		}
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
+	if err := checkLinkIsFree(path, key); err != nil {
+		return nil, errors.Join(err, lock.Close())
+	}
 	return func() { _ = lock.Close() }, nil
+}
+
+// checkLinkIsFree fails if path leads to the open database of another key.
+func checkLinkIsFree(path, key string) error {
+	target, _ := os.Readlink(path)
+	if group, ok := local.GroupInUse(target); ok && group != groupOf(key) {
+		return fmt.Errorf("%s: %w", path, ErrLinkInUse)
+	}
+	return nil
 }
 
 // draftLink creates a link to target beside path, unless it could not replace that.
@@ -79,7 +97,7 @@ func draftLink(path, target string) (draft string, err error) {
 // link is a symbolic link to a local copy. The zero value stands for none.
 type link struct{ path, target string }
 
-// create replaces any other link atomically. If this process is paused just after it has checked the lease, it may
+// create replaces a free link atomically. If this process is paused just after it has checked the lease, it may
 // replace the link of the next owner, who notices that in verify.
 func (l link) create(held *holder.Lease) error {
 	draft, err := draftLink(l.path, l.target)
@@ -87,7 +105,7 @@ func (l link) create(held *holder.Lease) error {
 		return err
 	}
 	defer os.Remove(draft)
-	if err := held.Check(); err != nil {
+	if err := cmp.Or(checkLinkIsFree(l.path, held.Key()), held.Check()); err != nil {
 		return err
 	}
 	return os.Rename(draft, l.path)
@@ -103,7 +121,7 @@ func (l link) verify() error {
 	return nil
 }
 
-// Link makes path a symbolic link to the database, or returns [ErrNotALink]. It must precede [Database.Accept]. If the
+// Link makes path a symbolic link to the database, or returns [ErrNotALink] or [ErrLinkInUse]. It must precede [Database.Accept]. If the
 // link is replaced, that or the next [Barrier] fails the database.
 func (d *Database) Link(path string) error {
 	d.link = link{path: path, target: d.Path()}

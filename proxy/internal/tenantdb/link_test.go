@@ -20,3 +20,30 @@ func TestLinkIsNotCreatedWithoutTheLease(t *testing.T) {
 		require.Empty(t, entries)
 	})
 }
+
+// Whichever comes second is refused: a command, or the leader of another service.
+func TestLinkToTheOpenDatabaseOfAnotherKeyStays(t *testing.T) {
+	s := newService(t)
+	r := s.replica()
+	const other = "notes/other"
+	r.start(other).write("b").stop()
+	path := filepath.Join(t.TempDir(), "app.db")
+	leader := r.start(acme).write("a")
+	require.NoError(t, leader.Link(path))
+
+	_, err := LockLink(t.Context(), path, other)
+	require.ErrorIs(t, err, ErrLinkInUse)
+	edit, err := r.config.Store.BeginEdit(t.Context(), r.acquire(other))
+	require.NoError(t, err)
+	defer edit.Close()
+	require.ErrorIs(t, edit.Link(path), ErrLinkInUse)
+	require.NoError(t, leader.VerifyLink())
+
+	unlock, err := LockLink(t.Context(), path, acme)
+	require.NoError(t, err, "the leader will hand its own key over")
+	unlock()
+	leader.stop()
+	require.NoError(t, edit.Link(path))
+	require.ErrorIs(t, r.start(acme).Link(path), ErrLinkInUse)
+	require.Equal(t, "b", connect(t, path).notes())
+}

@@ -85,3 +85,6 @@ func (t tenant) epochOf(name string) (epoch catalog.Epoch, ok bool) {
 	m, ok := t.parseMarker(name)
 	return m.Epoch, ok
 }
+
+// groupOf returns the group of a key's local copies; see [local.Dir.RejectSiblings] and [local.GroupInUse].
+func groupOf(key string) string { return fmt.Sprintf("%.16x", sha256.Sum256([]byte(key))) }

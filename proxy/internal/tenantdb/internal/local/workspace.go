@@ -112,6 +112,20 @@ func (w *Workspace) NewDir(group string) (Dir, error) {
 	}
 }
 
+// GroupInUse returns the group of the copy at path. ok is false unless that exists, and the process of its workspace is
+// running.
+func GroupInUse(path string) (group string, ok bool) {
+	groupDir := filepath.Dir(filepath.Dir(path))
+	workspace := filepath.Dir(groupDir)
+	if _, err := os.Stat(path); err != nil || !strings.HasPrefix(filepath.Base(workspace), workspacePrefix) {
+		return "", false
+	}
+	lock := directoryLock(workspace)
+	defer lock.Close()
+	isFree, err := lock.TryRLock()
+	return filepath.Base(groupDir), err == nil && !isFree
+}
+
 // Close invalidates the remaining copies, and deletes the workspace.
 func (w *Workspace) Close() error {
 	w.mu.Lock()
