@@ -16,13 +16,6 @@ func localCopies() []Mutant {
 			Test:    "TestOverwriteIsNoticedInEveryStateOfTheWAL",
 		},
 		{
-			Name:    "copy-overwritten-with-its-own-content",
-			Rule:    "nothing but a checkpoint writes to the database file",
-			Edits:   []Edit{{File: verify, Old: "written && !c.hasBegunCheckpoint()", New: "written && false"}},
-			Package: "./" + local,
-			Test:    "TestOverwriteIsNoticedInEveryStateOfTheWAL",
-		},
-		{
 			Name:    "copy-compared-by-a-sample",
 			Rule:    "after another program's write, every page is compared",
 			Edits:   []Edit{{File: verify, Old: "pages.sample(limit, c.file.rounds)", New: "pages.sample(sampledPages, c.file.rounds)"}},

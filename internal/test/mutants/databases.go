@@ -288,8 +288,8 @@ func databases() []Mutant {
 			Rule: "a close reports the commits that it could not capture after its first upload",
 			Edits: []Edit{{
 				File: tenantdb + "/database.go",
-				Old:  "\t\terr = d.Barrier().Wait(context.Background())\n\t\tif",
-				New:  "\t\t_ = d.Barrier().Wait(context.Background())\n\t\tif",
+				Old:  "\t\terr = d.indexedBarrier().Wait(context.Background())\n\t\tif",
+				New:  "\t\t_ = d.indexedBarrier().Wait(context.Background())\n\t\tif",
 			}},
 			Package: "./" + tenantdb,
 			Test:    "TestCloseReportsCommitsThatItCannotCapture",
@@ -326,6 +326,41 @@ func databases() []Mutant {
 			}},
 			Package: "./" + tenantdb,
 			Test:    "TestAdoptionOfACopyFailsAndCanBeRepeatedAfterAnyFailure",
+		},
+		{
+			Name:    "response-ignores-an-unindexed-commit",
+			Rule:    "a commit that the WAL index lacks fails the response",
+			Edits:   []Edit{{File: "proxy/internal/tenantdb/barrier.go", Old: "err := d.copy.VerifyIndexed(); err != nil", New: "err := d.copy.VerifyIndexed(); false"}},
+			Package: "./proxy/internal/tenantdb",
+			Test:    "TestCommitWithoutTheIndexIsNotAcknowledged",
+		},
+		{
+			Name:    "exec-ignores-an-unindexed-commit",
+			Rule:    "a commit that the WAL index lacks fails a command",
+			Edits:   []Edit{{File: "proxy/internal/tenantdb/edit.go", Old: "e.copy.VerifyIndexed(), ", New: ""}},
+			Package: "./proxy/internal/tenantdb",
+			Test:    "TestEditStoresOnlyWhatSQLiteHasCommitted",
+		},
+		{
+			Name:    "unindexed-commit-needs-the-salts-of-the-index",
+			Rule:    "a commit without the index is found in an empty WAL too",
+			Edits:   []Edit{{File: "proxy/internal/tenantdb/internal/local/unindexed.go", Old: "if at.frames == 0 {", New: "if false {"}},
+			Package: "./proxy/internal/tenantdb/internal/local",
+			Test:    "TestCommitWithoutTheIndexIsNoticedInEveryStateOfTheWAL",
+		},
+		{
+			Name:    "unindexed-commit-sought-only-at-the-end",
+			Rule:    "a commit without the index is found if it has overwritten others",
+			Edits:   []Edit{{File: "proxy/internal/tenantdb/internal/local/unindexed.go", Old: "hasSameState && !hasSameStamp {", New: "false {"}},
+			Package: "./proxy/internal/tenantdb/internal/local",
+			Test:    "TestCommitWithoutTheIndexIsNoticedInTheMiddleOfTheWAL",
+		},
+		{
+			Name:    "link-taken-from-another-key",
+			Rule:    "a link stays while it leads to the open database of another key",
+			Edits:   []Edit{{File: "proxy/internal/tenantdb/link.go", Old: "cmp.Or(checkLinkIsFree(l.path, held.Key()), held.Check())", New: "held.Check()"}},
+			Package: "./proxy/internal/tenantdb",
+			Test:    "TestLinkToTheOpenDatabaseOfAnotherKeyStays",
 		},
 	}
 }

@@ -19,6 +19,15 @@ type Barrier struct {
 // Barrier returns the barrier for all commits so far, and has them uploaded. It does not wait. [Database.Accept] must
 // have succeeded.
 func (d *Database) Barrier() Barrier {
+	if err := d.copy.VerifyIndexed(); err != nil {
+		d.fail(err)
+	}
+	return d.indexedBarrier()
+}
+
+// indexedBarrier ignores the commits that the WAL index lacks. It is for a close, which acknowledges nothing, and may
+// follow a kill in the middle of a commit.
+func (d *Database) indexedBarrier() Barrier {
 	// If something has replaced the database's files, commits would go unnoticed. d.fail cancels the context
 	// d.usable, so that requestUpload returns an upload that never completes.
 	err := cmp.Or(d.copy.Verify(), d.link.verify())

@@ -304,10 +304,7 @@ func TestChangeBehindSQLiteFailsTheResponse(t *testing.T) {
 		"index deleted":     func(path string) error { return os.Remove(path + "-shm") },
 		"log deleted":       func(path string) error { return os.Remove(path + "-wal") },
 		"workspace deleted": func(path string) error { return os.RemoveAll(filepath.Join(path, "../../..")) },
-		"log written without the index": func(path string) error {
-			return os.Truncate(path+"-wal", 1<<20)
-		},
-		"overwritten": func(path string) error { return os.WriteFile(path, []byte("other"), 0o600) },
+		"overwritten":       func(path string) error { return os.WriteFile(path, []byte("other"), 0o600) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			onFakeClock(t, func(t *testing.T) {

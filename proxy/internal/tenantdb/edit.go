@@ -90,7 +90,7 @@ func (e *Edit) Run(ctx context.Context, command func() error) error {
 // Store stores the commits so far in one upload, and reports whether there were any. It may be called only once. After
 // [lease.ErrOutcomeUnknown], the tenant may have them all. It returns [ErrUnused] if nothing has read the database.
 func (e *Edit) Store(ctx context.Context) (changed bool, err error) {
-	if err := cmp.Or(e.copy.Verify(), e.link.verify()); err != nil {
+	if err := cmp.Or(e.copy.Verify(), e.copy.VerifyIndexed(), e.link.verify()); err != nil {
 		return false, err
 	}
 	if !e.copy.Used() {

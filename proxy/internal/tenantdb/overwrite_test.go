@@ -3,6 +3,7 @@
 package tenantdb
 
 import (
+	"database/sql"
 	"os/exec"
 	"path/filepath"
 	"testing"
@@ -33,6 +34,32 @@ func TestOverwrittenDatabaseIsNotAcknowledged(t *testing.T) {
 	require.Equal(t, "ax", r.start(acme).notes())
 }
 
+// commitWithoutIndex commits as a connection without shared memory does, which leaves the WAL index as it is.
+func commitWithoutIndex(t *testing.T, path string) {
+	db, err := sql.Open("sqlite", "file:"+path+"?vfs=unix-none&_pragma=locking_mode(EXCLUSIVE)")
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = db.Close() })
+	connection{t, db}.commit("x")
+}
+
+func TestCommitWithoutTheIndexIsNotAcknowledged(t *testing.T) {
+	r := newService(t).replica()
+	o := r.start(acme).write("a")
+	commitWithoutIndex(t, o.Path())
+	require.ErrorContains(t, o.Barrier().Wait(t.Context()), "a commit that its index lacks")
+	require.Equal(t, "a", r.start(acme).notes())
+}
+
+// A process that is killed in a commit leaves the same traces.
+func TestCloseStoresTheCommitsBeforeOneWithoutTheIndex(t *testing.T) {
+	r := newService(t).replica()
+	o := r.start(acme).write("a")
+	o.commit("b")
+	commitWithoutIndex(t, o.Path())
+	o.stop()
+	require.Equal(t, "ab", r.start(acme).notes())
+}
+
 func TestEditStoresOnlyWhatSQLiteHasCommitted(t *testing.T) {
 	for name, c := range map[string]struct {
 		command func(t *testing.T, path string)
@@ -40,7 +67,11 @@ func TestEditStoresOnlyWhatSQLiteHasCommitted(t *testing.T) {
 	}{
 		"unused":      {func(*testing.T, string) {}, ErrUnused},
 		"overwritten": {func(t *testing.T, path string) { restoreByCopying(connect(t, path), path, func() {}) }, local.ErrBypassed},
-		"only read":   {func(t *testing.T, path string) { connect(t, path).notes() }, nil},
+		"without the index": {func(t *testing.T, path string) {
+			connect(t, path).notes()
+			commitWithoutIndex(t, path)
+		}, local.ErrBypassed},
+		"only read": {func(t *testing.T, path string) { connect(t, path).notes() }, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newService(t).replica()

@@ -49,7 +49,7 @@ func (d *Database) checkpoint() (local.State, error) {
 
 // noteWALSize wakes limitWALLoop if necessary.
 func (d *Database) noteWALSize(state local.State) {
-	if d.copy.IsOvergrown(state) {
+	if d.copy.NeedsLimit(state) {
 		wakeup.Signal(d.overgrown)
 	}
 }

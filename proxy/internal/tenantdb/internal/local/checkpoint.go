@@ -53,9 +53,9 @@ func (c *Copy) checkpoint(ctx context.Context) (complete bool, err error) {
 
 	paused := time.Now()
 	defer func() { c.nextPause = time.Now().Add(pauseRatio * time.Since(paused)) }()
-	if c.IsOvergrown(current) {
+	if c.isOvergrown(current) {
 		attempts := resetLockAttempts
-		if current == c.limited { // a transaction is open, and may be for long
+		if current == c.limited.Load().state { // a transaction is open, and may be for long
 			attempts = 1
 		}
 		done, err := c.reset(ctx, attempts)

@@ -66,22 +66,24 @@ type Copy struct {
 	pending   []catalog.File  // the files that Capture has not returned yet
 	alarms    *alarmWatch     // nil without [Copy.WatchAlarms]
 	// These limit the effort for a WAL that is too large.
-	limited   State     // after the last checkpoint of [Copy.LimitWAL]
-	limitedAt time.Time // when that ended
-	nextPause time.Time // the application is not paused again before then
+	limited   atomic.Pointer[limitAttempt] // the last of [Copy.LimitWAL]; never nil, and can be read without the mutex
+	nextPause time.Time                    // the application is not paused again before then
 
-	mu   sync.Mutex // is held during a checkpoint
-	file verifiedFile
+	mu      sync.Mutex // is held during a checkpoint
+	file    verifiedFile
+	indexed indexedWAL
 }
 
 // NewCopy returns the copy that an epoch has restored to dir. It takes over dir and origin, which is zero for a new
 // database. now gives the files their times.
 func NewCopy(dir Dir, epoch catalog.Epoch, origin Restored, now func() time.Time) *Copy {
-	return &Copy{
+	c := &Copy{
 		Dir: dir, epoch: epoch, now: now, version: origin.Version, resetBytes: resetBytes, maxWALBytes: maxWALBytes,
 		files: map[string]os.FileInfo{}, reader: connect(dir.Path()), capturing: make(chan struct{}, 1),
 		file: verifiedFile{checksums: origin.checksums},
 	}
+	c.limited.Store(new(limitAttempt))
+	return c
 }
 
 func (c *Copy) lockCaptures() (unlock func()) {

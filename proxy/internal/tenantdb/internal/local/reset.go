@@ -29,34 +29,54 @@ const (
 	// WatchInterval is how often to call [Copy.LimitWAL] while the application may be writing fast. A batch can add
 	// 4 MiB in that time.
 	WatchInterval = 20 * time.Millisecond
-	// retryInterval is how often a WAL is checkpointed that stays too large, but hardly grows.
-	retryInterval = 400 * time.Millisecond
+	// retryInterval is how often a WAL is checkpointed that stays too large, but hardly grows. While it does not change
+	// at all, as behind an open cursor, that doubles up to maxRetryInterval.
+	retryInterval    = 400 * time.Millisecond
+	maxRetryInterval = time.Minute
 )
 
-// IsOvergrown reports whether the WAL of a state, or its file as last seen, needs a call of [Copy.LimitWAL].
-func (c *Copy) IsOvergrown(s State) bool {
+// limitAttempt is the result of a checkpoint of [Copy.LimitWAL].
+type limitAttempt struct {
+	state   State
+	ended   time.Time
+	backoff time.Duration // until the next attempt at the same state
+}
+
+// isOvergrown reports whether the WAL of a state, or its file as last seen, is too large.
+func (c *Copy) isOvergrown(s State) bool {
 	return max(s.walBytes(), c.walFileBytes.Load()) > c.resetBytes
 }
 
-// LimitWAL checkpoints the WAL if it is too large, and reports whether it was. After an error, the copy can only be
+// NeedsLimit reports whether the WAL of a state needs a call of [Copy.LimitWAL].
+func (c *Copy) NeedsLimit(s State) bool {
+	last := c.limited.Load()
+	return c.isOvergrown(s) && (s != last.state || time.Since(last.ended) >= last.backoff)
+}
+
+// LimitWAL checkpoints the WAL if [Copy.NeedsLimit], and reports whether it did. After an error, the copy can only be
 // closed.
 func (c *Copy) LimitWAL(ctx context.Context) (overgrown bool, err error) {
 	state, err := c.State()
-	if err != nil || !c.IsOvergrown(state) {
+	if err != nil || !c.NeedsLimit(state) {
 		return false, err
 	}
 	return true, c.advance(func() error { return c.checkpointIfDue(ctx, state) })
 }
 
 func (c *Copy) checkpointIfDue(ctx context.Context, state State) error {
-	hasGrown := int64(state.FramesSince(c.limited))*state.pageSize() > c.resetBytes/2
-	isDue := hasGrown || time.Since(c.limitedAt) >= retryInterval
+	last := c.limited.Load()
+	hasGrown := int64(state.FramesSince(last.state))*state.pageSize() > c.resetBytes/2
+	isDue := hasGrown || time.Since(last.ended) >= retryInterval
 	if !isDue || time.Now().Before(c.nextPause) {
 		return nil
 	}
 	_, err := c.checkpoint(ctx)
-	c.limited, _ = c.State() // the next call reports the error
-	c.limitedAt = time.Now()
+	attempt := limitAttempt{ended: time.Now(), backoff: retryInterval}
+	attempt.state, _ = c.State() // the next call reports the error
+	if attempt.state == last.state {
+		attempt.backoff = min(2*last.backoff, maxRetryInterval)
+	}
+	c.limited.Store(&attempt)
 	return err
 }
 

@@ -4,6 +4,7 @@ import (
 	"os"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
@@ -97,6 +98,38 @@ func TestLimitWALGivesTheSpaceBack(t *testing.T) {
 		require.Equal(t, c.overgrown, overgrown)
 		require.Equal(t, c.overgrown, r.walFileBytes() == 0)
 	}
+	r.compare()
+}
+
+func TestLimitWALBacksOffWhileTheWALDoesNotChange(t *testing.T) {
+	r := newRecording(t)
+	r.copy.resetBytes = 1 << 20
+	cursor := connect(r.copy.Path())
+	defer cursor.Close()
+	_, err := cursor.Exec(beginRead)
+	require.NoError(t, err)
+	r.exec("INSERT INTO t VALUES (randomblob(2000000))")
+
+	// attemptsIn counts the checkpoints in that time, which it lets pass by backdating the last.
+	attemptsIn := func(period time.Duration) (attempts int) {
+		const step = 100 * time.Millisecond
+		for range period / step {
+			last := *r.copy.limited.Load()
+			last.ended = last.ended.Add(-step)
+			r.copy.limited.Store(&last)
+			tried, err := r.copy.LimitWAL(t.Context())
+			require.NoError(t, err)
+			if tried {
+				attempts++
+			}
+		}
+		return attempts
+	}
+	require.Less(t, attemptsIn(5*time.Minute), 20)
+	require.NotZero(t, r.walFileBytes())
+	require.NoError(t, cursor.Close())
+	attemptsIn(maxRetryInterval)
+	require.Zero(t, r.walFileBytes())
 	r.compare()
 }
 

@@ -58,20 +58,13 @@ func stampOf(info os.FileInfo) fileStamp {
 	return fileStamp{size: info.Size(), modified: info.ModTime().UnixNano(), changed: changeTime(info)}
 }
 
-func (s fileStamp) isWrittenSince(before fileStamp) bool {
-	return s.size != before.size || s.modified != before.modified
+func hasChanged(before, now os.FileInfo) bool {
+	return now.Size() != before.Size() || !now.ModTime().Equal(before.ModTime())
 }
 
-func hasChanged(before, now os.FileInfo) bool { return stampOf(now).isWrittenSince(stampOf(before)) }
-
-// Verify fails if the application's commits are certain to be missed, or if it has changed a file other than through
-// SQLite. After a checkpoint by the application, it reads the whole database.
+// Verify fails if the application has changed a file other than through SQLite. After a checkpoint by the application,
+// or a change of the file's time, it reads the whole database.
 func (c *Copy) Verify() error {
-	if !c.used.Load() {
-		if err := c.verifyUnused(); err != nil {
-			return err
-		}
-	}
 	return c.verify(c.Path(), c.walPath(), c.indexPath())
 }
 
@@ -82,18 +75,6 @@ func (c *Copy) Used() bool {
 		c.used.Store(true)
 	}
 	return c.used.Load()
-}
-
-// verifyUnused looks for the commits of an application that does not use the WAL index.
-func (c *Copy) verifyUnused() error {
-	wal, err := os.Stat(c.walPath()) // first, because an ordinary connection reads before it writes
-	if err != nil || c.Used() {
-		return err
-	}
-	if hasChanged(c.files[c.walPath()], wal) {
-		return fmt.Errorf("%s was written without its index; %w", c.walPath(), ErrBypassed)
-	}
-	return nil
 }
 
 func (c *Copy) verify(paths ...string) error {
@@ -177,12 +158,7 @@ func (c *Copy) compareIfChangedLocked(limit uint32) error {
 	if err != nil {
 		return err
 	}
-	stamp := stampOf(info)
-	written := stamp.isWrittenSince(c.file.stamp)
-	if written && !c.hasBegunCheckpoint() { // even a backup with the same content is meant to undo the commits in the WAL
-		return fmt.Errorf("%s was overwritten or touched; %w", c.Path(), ErrBypassed)
-	}
-	if stamp == c.file.stamp {
+	if stampOf(info) == c.file.stamp {
 		if !c.hasUnverifiedFramesLocked() {
 			return nil
 		}

@@ -79,6 +79,9 @@ func TestOverwriteIsNoticedInEveryStateOfTheWAL(t *testing.T) {
 					reach(r)
 					require.NoError(t, r.copy.Verify())
 
+					if bytes.Equal(backup, r.content()) { // the WAL has all later commits
+						backup[len(backup)-1]++
+					}
 					r.overwrite(r.copy.Path(), 0, backup)
 					require.ErrorIs(t, observe(r), ErrBypassed)
 					require.ErrorIs(t, r.copy.Verify(), ErrBypassed, "the failure lasts")
@@ -123,6 +126,21 @@ func TestChangedPermissionsAreNoOverwrite(t *testing.T) {
 		require.NoError(t, r.copy.Verify())
 		r.exec("INSERT INTO t VALUES ('a')")
 		r.checkpoint()
+	}
+	r.compare()
+}
+
+func TestFileWithTheSameBytesIsNoOverwrite(t *testing.T) {
+	r := recordExisting(t, 4096, 100_000)
+	for round := range 6 {
+		for _, path := range []string{r.copy.Path(), r.copy.walPath()} {
+			require.NoError(t, os.Chtimes(path, time.Time{}, time.Now().Add(time.Duration(round)*time.Minute)))
+		}
+		require.NoError(t, errors.Join(r.copy.Verify(), r.copy.VerifyIndexed()))
+		r.exec("INSERT INTO t VALUES ('a')")
+		if round%3 == 2 {
+			r.checkpoint()
+		}
 	}
 	r.compare()
 }

@@ -24,7 +24,8 @@ const (
 	headerBytes             = 96 // two copies of 48 bytes, which differ only while a commit is writing them
 	pageSizeOffset          = 14
 	framesOffset            = 16 // the number of committed frames
-	pagesOffset             = 20 // the size of the database in pages; the last frame's checksum follows
+	pagesOffset             = 20 // the size of the database in pages
+	frameChecksumOffset     = 24 // that of the last frame
 	saltsOffset             = 32
 	checksumOffset          = 40  // the checksum of the header itself
 	backfillOffset          = 96  // how many frames a checkpoint has copied to the database
@@ -99,24 +100,27 @@ func (s State) pageSize() int64 {
 }
 
 // salts returns the two numbers that mark the frames of the current WAL. They change when it restarts.
-func (s State) salts() [2]uint32 {
-	return [2]uint32{binary.BigEndian.Uint32(s[saltsOffset:]), binary.BigEndian.Uint32(s[saltsOffset+4:])}
-}
+func (s State) salts() [2]uint32 { return bigEndianPair(s[saltsOffset:]) }
 
 // restarted returns the state of the same database with an empty WAL.
 func (s State) restarted() State {
 	binary.NativeEndian.PutUint32(s[framesOffset:], 0)
 	binary.BigEndian.PutUint32(s[saltsOffset:], s.salts()[0]+1)
 	binary.BigEndian.PutUint32(s[saltsOffset+4:], rand.Uint32())
-	var sum0, sum1 uint32 // https://sqlite.org/fileformat2.html#checksum_algorithm
-	for offset := 0; offset < checksumOffset; offset += 8 {
-		sum0 += binary.NativeEndian.Uint32(s[offset:]) + sum1
-		sum1 += binary.NativeEndian.Uint32(s[offset+4:]) + sum0
-	}
-	binary.NativeEndian.PutUint32(s[checksumOffset:], sum0)
-	binary.NativeEndian.PutUint32(s[checksumOffset+4:], sum1)
+	sum := addToChecksum([2]uint32{}, s[:checksumOffset])
+	binary.NativeEndian.PutUint32(s[checksumOffset:], sum[0])
+	binary.NativeEndian.PutUint32(s[checksumOffset+4:], sum[1])
 	copy(s[headerBytes/2:], s[:headerBytes/2])
 	return s
+}
+
+// addToChecksum implements https://sqlite.org/fileformat2.html#checksum_algorithm, for a file of this host.
+func addToChecksum(sum [2]uint32, data []byte) [2]uint32 {
+	for ; len(data) > 0; data = data[8:] {
+		sum[0] += binary.NativeEndian.Uint32(data) + sum[1]
+		sum[1] += binary.NativeEndian.Uint32(data[4:]) + sum[0]
+	}
+	return sum
 }
 
 // endsLike reports whether the WAL ends with the same frame in both states. It compares the number of frames, the
@@ -149,9 +153,6 @@ func (c *Copy) settledState(ctx context.Context) (State, error) {
 	}
 	return State{}, context.Cause(ctx)
 }
-
-// hasBegunCheckpoint reports whether any connection has tried to copy the current WAL to the database.
-func (c *Copy) hasBegunCheckpoint() bool { return c.indexField(backfillAttemptedOffset) != 0 }
 
 func (c *Copy) checkpointedFrames() int { return c.indexField(backfillOffset) }
 
