@@ -7,6 +7,7 @@ import (
 	"errors"
 	"maps"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -32,11 +33,22 @@ func (b isolatedBucket) Through(objects.Server) objects.Store {
 	return unreachable
 }
 
-// launchAt starts a replica for which an address leads to store. It does not wait.
+func (b isolatedBucket) Lists(ctx context.Context, name string) (bool, error) {
+	_, err := b.Get(ctx, name, objects.Range{Length: 1})
+	if errors.Is(err, objects.ErrNotFound) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// launchAt starts a replica for which an address leads to store, which is a directory without one. It does not wait.
 func (s *notesService) launchAt(address string, store *faultyStore) *notesReplica {
 	r := &notesReplica{service: s, objects: store}
 	s.application = &notesApp{service: s, replica: r}
 	s.databaseStore = isolatedBucket{store, address}
+	if address == "" {
+		s.databaseStore = store
+	}
 	r.replica = s.service.launch(1, leasetest.NewFaulty(s.memory))
 	s.replicas = append(s.replicas, r)
 	return r
@@ -54,6 +66,13 @@ func (m *memoryStore) clone() *memoryStore {
 	return &memoryStore{objects: maps.Clone(m.objects)}
 }
 
+func (r *notesReplica) requireWrongStore() {
+	ctx, cancel := context.WithTimeout(r.s.Context(), time.Minute)
+	defer cancel()
+	require.True(r.s, wakeup.Await(ctx, r.exited), "the replica on the copy runs")
+	require.ErrorIs(r.s, r.err, tenantdb.ErrWrongStore)
+}
+
 func TestReplicaOnACopyOfTheBucketExitsAndOneOnAnAliasServes(t *testing.T) {
 	simulateNotes(t, func(s *notesService) {
 		first := s.startAt("old")
@@ -62,10 +81,7 @@ func TestReplicaOnACopyOfTheBucketExitsAndOneOnAnAliasServes(t *testing.T) {
 		first.write("b")
 
 		onCopy := s.launchAt("new", &faultyStore{memoryStore: copied})
-		ctx, cancel := context.WithTimeout(s.Context(), time.Minute)
-		defer cancel()
-		require.True(s, wakeup.Await(ctx, onCopy.exited), "the replica on the copy runs")
-		require.ErrorIs(s, onCopy.err, tenantdb.ErrWrongStore)
+		onCopy.requireWrongStore()
 		require.ErrorContains(s, onCopy.err, "leasenode database adopt")
 
 		onAlias := s.startAt("alias")
@@ -87,13 +103,107 @@ func TestReplicaWaitsUntilItsAddressCanBeProven(t *testing.T) {
 	})
 }
 
-func TestReplicaThatMayNotRecordItsAddressWarnsAndServes(t *testing.T) {
+func TestCopyOnAnotherServerIsRejectedWhateverTheStoreDenies(t *testing.T) {
+	for _, denied := range []string{"put servers/", "put tenants/server-"} {
+		simulateNotes(t, func(s *notesService) {
+			store := &faultyStore{memoryStore: s.objects}
+			store.inject(denied, func(context.Context, storeCall) error { return objects.Permanent(errors.New("denied")) })
+			first := s.launchAt("old", store)
+			s.await("it is ready", first.ready)
+			first.write("a")
+			copied := s.objects.clone()
+			first.write("b")
+			require.NoError(s, first.stop())
+
+			onCopy := s.launchAt("new", &faultyStore{memoryStore: copied})
+			time.Sleep(time.Minute)
+			require.False(s, onCopy.ready())
+		})
+	}
+}
+
+// The replica that has started first is gone by then, and one of the others has taken its place as the witness.
+func TestReplicaOnACopyAtTheSameLocationExits(t *testing.T) {
+	for kind, address := range map[string]string{"bucket": "s3", "directory": ""} {
+		t.Run(kind, func(t *testing.T) {
+			simulateNotes(t, func(s *notesService) {
+				first, second := s.startAt(address), s.startAt(address)
+				first.write("a")
+				copied := s.objects.clone()
+				first.write("b")
+				require.NoError(s, first.stop())
+
+				onCopy := s.launchAt(address, &faultyStore{memoryStore: copied})
+				onCopy.requireWrongStore()
+				require.ErrorContains(s, onCopy.err, "a running replica does not see")
+				second.write("c")
+				s.startAt(address).write("d")
+			})
+		})
+	}
+}
+
+func TestReplicasThatStartTogetherServeOnlyOneStore(t *testing.T) {
 	simulateNotes(t, func(s *notesService) {
-		store := &faultyStore{memoryStore: s.objects}
-		store.inject("put servers/", func(context.Context, storeCall) error { return objects.Permanent(errors.New("denied")) })
-		r := s.launchAt("old", store)
-		s.await("it is ready", r.ready)
+		first := s.startAt("")
+		first.write("a")
+		require.NoError(s, first.stop())
+		stores := []*memoryStore{s.objects, s.objects.clone()}
+		var replicas []*notesReplica
+		for i := range 6 {
+			replicas = append(replicas, s.launchAt("", &faultyStore{memoryStore: stores[i%2]}))
+		}
+		time.Sleep(time.Minute)
+		var ready [2]int
+		for i, r := range replicas {
+			if r.ready() {
+				ready[i%2]++
+			}
+		}
+		require.ElementsMatch(s, []int{0, 3}, ready)
+	})
+}
+
+func TestStartWaitsOnlyForAReplicaThatMayStillRun(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		var r *notesReplica
+		start := func() { r = s.startAt("") }
+		alone := timed(start)
+		require.NoError(s, r.stop())
+		require.LessOrEqual(s, timed(start), alone, "after a clean stop")
+		r.store.Partition()
+		require.InDelta(s, s.config.TTL.Seconds(), timed(start).Seconds(), s.config.TTL.Seconds()/3, "until its lease expires")
 		r.write("a")
-		require.Contains(s, r.log.String(), "starting without a record of the store's address")
+	})
+}
+
+// It leaves the first probe unanswered, and takes seconds for the others. That is neither a proof nor a failure.
+func TestReplicaJoinsASlowOne(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		var looks atomic.Int64
+		s.startAt("").objects.inject("get tenants/check-", func(ctx context.Context, call storeCall) error {
+			if looks.Add(1) == 1 {
+				return reject(ctx, call)
+			}
+			time.Sleep(4 * time.Second)
+			call.apply()
+			return nil
+		})
+		s.launchAt("", &faultyStore{memoryStore: s.objects.clone()}).requireWrongStore()
+		s.startAt("").write("a")
+	})
+}
+
+// A deployment may be what repairs the access to the store. The old replica needs a new proof when it recovers.
+func TestReplicaThatCannotReadItsStoreKeepsNoOtherOut(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		broken := s.launchAt("", &faultyStore{memoryStore: s.objects})
+		s.await("it is ready", broken.ready)
+		broken.write("a")
+		heal := broken.objects.inject("", reject)
+		next := s.launchAt("", &faultyStore{memoryStore: s.objects.clone()})
+		s.await("it is ready", next.ready)
+		heal()
+		broken.requireWrongStore()
 	})
 }

@@ -6,6 +6,7 @@ func servers() []Mutant {
 		pkg         = "./proxy/internal/tenantdb"
 		serversFile = "proxy/internal/tenantdb/servers.go"
 		probeFile   = "proxy/internal/tenantdb/probe.go"
+		witnessFile = "proxy/internal/tenantdb/witness.go"
 		adoptFile   = "proxy/internal/tenantdb/adopt.go"
 	)
 	return []Mutant{
@@ -78,6 +79,48 @@ func servers() []Mutant {
 			Edits:   []Edit{{File: adoptFile, Old: ` && adoption.FormerServer == "" {`, New: " {"}},
 			Package: pkg,
 			Test:    "TestAdoptionOfACopyOnAnotherServerComparesAndDeposes",
+		},
+		{
+			Name:    "replica-serves-without-a-proof",
+			Rule:    "a replica takes no key before a running one has seen its probe",
+			Edits:   []Edit{{File: "proxy/serve.go", Old: "p.databases != nil && !wakeup.Await(p.serving, p.storeProved)", New: "false"}},
+			Package: "./proxy",
+			Test:    "TestStartWaitsOnlyForAReplicaThatMayStillRun",
+		},
+		{
+			Name:    "replica-ignores-its-failed-proof",
+			Rule:    "a replica whose probe was not seen exits",
+			Edits:   []Edit{{File: witnessFile, Old: "case isVerdict(err):\n\t\t\treturn err", New: "case isVerdict(err):\n\t\t\treturn nil"}},
+			Package: "./proxy",
+			Test:    "TestReplicasThatStartTogetherServeOnlyOneStore",
+		},
+		{
+			Name:    "witness-has-no-successor",
+			Rule:    "the witness's lease is free only if no replica with a proof runs",
+			Edits:   []Edit{{File: witnessFile, Old: "held, _ = h.Await(ctx, s.witnessKey())", New: "_ = h"}},
+			Package: "./proxy",
+			Test:    "TestReplicaOnACopyAtTheSameLocationExits",
+		},
+		{
+			Name:    "silence-counts-as-a-proof",
+			Rule:    "a slow replica is not an absent one",
+			Edits:   []Edit{{File: witnessFile, Old: "case ctx.Err() != nil:\n", New: "case ctx.Err() != nil:\n\t\tcase !isExhausted:\n\t\t\treturn nil\n"}},
+			Package: "./proxy",
+			Test:    "TestReplicaJoinsASlowOne",
+		},
+		{
+			Name:    "probe-read-instead-of-listed",
+			Rule:    "a probe in a bucket counts only if it is listed",
+			Edits:   []Edit{{File: probeFile, Old: "if s.remote != nil { // a start", New: "if false { // a start"}},
+			Package: pkg,
+			Test:    "TestProbeThatIsNotListedYetDoesNotCount",
+		},
+		{
+			Name:    "server-unlisted-without-its-description",
+			Rule:    "an address is listed whatever the store denies",
+			Edits:   []Edit{{File: serversFile, Old: "_ = s.putBytes(ctx, descriptionName(own.ID), append(description, '\\n'))", New: "if err := s.putBytes(ctx, descriptionName(own.ID), description); err != nil {\nreturn err\n}"}},
+			Package: "./proxy",
+			Test:    "TestCopyOnAnotherServerIsRejectedWhateverTheStoreDenies",
 		},
 	}
 }

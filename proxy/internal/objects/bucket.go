@@ -452,6 +452,12 @@ func (b *bucket) List(ctx context.Context, dir string, visit func(Object)) error
 	})
 }
 
+func (b *bucket) Lists(ctx context.Context, name string) (listed bool, err error) {
+	key := b.key(name)
+	err = b.list(ctx, key, func(o types.Object) { listed = listed || aws.ToString(o.Key) == *key })
+	return listed, err
+}
+
 func (b *bucket) list(ctx context.Context, prefix *string, visit func(types.Object)) error {
 	request := s3.ListObjectsV2Input{Bucket: &b.name, Prefix: prefix}
 	for {

@@ -19,6 +19,8 @@ type Remote interface {
 	Server() Server
 	// Through returns the same location at another address, with the same credentials. It sends no request.
 	Through(Server) Store
+	// Lists reports whether a listing has an object. A server may show it to a Get sooner.
+	Lists(ctx context.Context, name string) (bool, error)
 }
 
 // Server is an address of a server, with what a client needs to use it. One server can have several.

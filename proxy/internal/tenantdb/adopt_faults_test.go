@@ -175,7 +175,7 @@ func TestAdoptionOnAnotherServerFailsAndCanBeRepeatedAfterAnyFailure(t *testing.
 			adoption, err = s.at(n, "new").Adopt(t.Context(), cluster, confirm)
 			require.NoError(t, err)
 		} else {
-			require.True(t, f.isHealthy() || f.fails("get "+serversDir, "delete "+tenantsDir, "acquire probe", "watch answer") ||
+			require.True(t, f.isHealthy() || f.fails("get description", "delete "+tenantsDir, "acquire probe", "watch answer") ||
 				f.target == request{"put " + tenantsDir, 2})
 			require.False(t, adoption.AlreadyBound)
 		}

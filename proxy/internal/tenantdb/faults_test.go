@@ -136,6 +136,9 @@ type faultyStore struct {
 
 // kindOf shortens the name of an object to its top directory and, among the tenants, the word that begins its own name.
 func kindOf(name string) string {
+	if strings.HasPrefix(name, descriptionName("")) {
+		return "description"
+	}
 	root, _, _ := strings.Cut(name, "/")
 	if word, _, _ := strings.Cut(path.Base(name), "-"); root == tenantsDir && strings.Count(name, "/") == 2 {
 		return root + "/" + word

@@ -99,7 +99,7 @@ func (s *service) await(what string, holds func() bool) {
 // tenantObjects returns the names of all objects that belong to a tenant: files, markers, history, notes and index.
 func (s *service) tenantObjects() (names []string) {
 	_ = fs.WalkDir(os.DirFS(s.dir), ".", func(name string, entry fs.DirEntry, err error) error {
-		if err == nil && !entry.IsDir() && strings.Contains(name, "/") && !strings.HasPrefix(name, serversDir) {
+		if err == nil && !entry.IsDir() && strings.Contains(name, "/") && !strings.HasPrefix(name, descriptionName("")) {
 			names = append(names, name)
 		}
 		return nil

@@ -90,7 +90,11 @@ func (t tenant) listNotes(ctx context.Context) (all notes, err error) {
 
 // listNotes visits each tenant that has any.
 func (s *Store) listNotes(ctx context.Context, visit func(tenant, notes)) error {
-	return listByTenant(ctx, s, alarmsDir, func(t tenant, all *notes, o objects.Object) { all.add(t, o) }, visit)
+	err := listByTenant(ctx, s, alarmsDir, func(t tenant, all *notes, o objects.Object) { all.add(t, o) }, visit)
+	if err != nil {
+		return fmt.Errorf("list %s/, which the bucket's policy must allow: %w", alarmsDir, err)
+	}
+	return nil
 }
 
 func (t tenant) putNote(ctx context.Context, held *holder.Lease, at time.Time) error {

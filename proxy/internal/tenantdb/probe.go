@@ -21,6 +21,8 @@ import (
 //
 // It first asks the running proxies to look, through the cluster. That works between networks, and sends its
 // credentials nowhere else. If none responds, it looks for itself.
+//
+// An equal address or path proves nothing either, so a proxy that joins running ones sends a probe too; see witness.go.
 
 const (
 	// probeRounds is how many probes must be seen. The later ones use open connections, which leaves replication between
@@ -30,6 +32,8 @@ const (
 	// With formerStoreTimeout, they fit into the default --timeout of a command.
 	queueTimeout = 4 * time.Second
 	askTimeout   = 2 * time.Second
+	// answerTimeout allows for a slow cluster and a slow store. A proxy that joins others waits that long.
+	answerTimeout = 10 * time.Second
 
 	probeAttribute = "probe"
 	seenAttribute  = "seen"
@@ -57,7 +61,7 @@ func isTemporary(err error) bool {
 // proveSameServer returns nil for the server of the listed addresses, errOtherServer for another, and errNoVerdict if
 // nobody can look at that server. Any other error is that of the store's own address.
 func (s *Store) proveSameServer(ctx context.Context, cluster Cluster, l serverList) error {
-	err := s.probe(ctx, func(ctx context.Context, probe string) (bool, error) { return s.askProxies(ctx, cluster, probe) })
+	err := s.probe(ctx, s.proxiesIn(cluster, askTimeout))
 	if !errors.Is(err, errNotLooked) {
 		return err
 	}
@@ -130,7 +134,7 @@ func (s *Store) probe(ctx context.Context, look witness) error {
 		probe := rand.Text()
 		stored = append(stored, probeName(probe))
 		if err := s.putBytes(ctx, probeName(probe), []byte(probe)); err != nil {
-			return fmt.Errorf("store a probe in %s at %v: %w", s.location(), s.remote.Server(), err)
+			return fmt.Errorf("store a probe in %s: %w", s.location(), err)
 		}
 		seen, err := look(ctx, probe)
 		if err != nil {
@@ -145,16 +149,27 @@ func (s *Store) probe(ctx context.Context, look witness) error {
 
 // hasProbe is a witness. It does not retry, which would give replication time to deliver the probe.
 func (s *Store) hasProbe(ctx context.Context, probe string) (bool, error) {
+	ctx = objects.WithoutRetries(ctx)
+	if s.remote != nil { // a start relies on listings
+		return s.remote.Lists(ctx, probeName(probe))
+	}
 	unwatched := s.objects.Store // another process's question must not cast doubt on a proxy's health
-	content, err := unwatched.Get(objects.WithoutRetries(ctx), probeName(probe), objects.Range{Length: int64(len(probe))})
+	content, err := unwatched.Get(ctx, probeName(probe), objects.Range{Length: int64(len(probe))})
 	if errors.Is(err, objects.ErrNotFound) {
 		return false, nil
 	}
 	return string(content) == probe, err
 }
 
-// askProxies is a witness. It holds the probe's key until a proxy has answered.
-func (s *Store) askProxies(ctx context.Context, cluster Cluster, probe string) (seen bool, err error) {
+// proxiesIn returns the running proxies as a witness, which has that much time to answer.
+func (s *Store) proxiesIn(cluster Cluster, timeout time.Duration) witness {
+	return func(ctx context.Context, probe string) (bool, error) {
+		return s.askProxies(ctx, cluster, probe, timeout)
+	}
+}
+
+// askProxies holds the probe's key until a proxy has answered.
+func (s *Store) askProxies(ctx context.Context, cluster Cluster, probe string, timeout time.Duration) (seen bool, err error) {
 	h, err := newHolder(cluster, map[string]string{probeAttribute: probe})
 	if err != nil {
 		return false, err
@@ -166,7 +181,7 @@ func (s *Store) askProxies(ctx context.Context, cluster Cluster, probe string) (
 	defer queued.Stop()
 	err = h.Run(ctx, s.probeKey(), func(ctx context.Context, _ *holder.Lease) error {
 		queued.Stop()
-		ctx, cancel := context.WithTimeout(ctx, askTimeout)
+		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
 		return followKey(ctx, cluster, s.answerKey(), func(answer lease.Record) (more bool) {
 			seen = answer.Attributes[seenAttribute] == "true"
@@ -197,12 +212,8 @@ func followKey(ctx context.Context, cluster Cluster, key string, visit func(leas
 	return lease.ErrUnavailable
 }
 
-// AnswerProbes tells other processes whether their probes are in this store, until ctx ends. It sends the store no
-// other request. [Store.Join] must have succeeded.
-func (s *Store) AnswerProbes(ctx context.Context) {
-	if s.remote == nil {
-		return
-	}
+// answerProbes tells other processes whether their probes are in this store, until ctx ends.
+func (s *Store) answerProbes(ctx context.Context) {
 	for ctx.Err() == nil {
 		_ = followKey(ctx, s.bound.cluster, s.probeKey(), func(question lease.Record) bool {
 			_ = s.answer(ctx, question) // the other process reports that it has no answer
@@ -214,7 +225,7 @@ func (s *Store) AnswerProbes(ctx context.Context) {
 
 // answer tries until the question is withdrawn. All proxies do, and the first answer counts.
 func (s *Store) answer(ctx context.Context, question lease.Record) error {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
 	defer cancel()
 	cluster := s.bound.cluster
 	isOpen := func() bool {
@@ -226,6 +237,9 @@ func (s *Store) answer(ctx context.Context, question lease.Record) error {
 		return nil
 	}
 	seen, err := s.hasProbe(ctx, probe)
+	if err == nil && !seen {
+		err = s.checkManifest(ctx) // a store that has just lost its mount lacks every object
+	}
 	if err != nil {
 		return err
 	}

@@ -22,7 +22,6 @@ import (
 // Imports and edits add no address, because theirs is often a tunnel that leads to another server the next time.
 
 const (
-	serversDir       = "servers"
 	serversAttribute = "servers"
 
 	// maxServers and maxServersBytes limit the list. An address that is dropped from it needs another proof.
@@ -122,14 +121,23 @@ func (s *Store) readServers(ctx context.Context, cluster Cluster, record binding
 	return l, nil
 }
 
+// descriptionName returns the object that has an [objects.Server]. Every bucket's policy allows its prefix.
+func descriptionName(id string) string { return tenantsDir + "/server-" + id }
+
 // openListed returns the store at a listed address, once that has responded with a manifest of the bound store.
 func (s *Store) openListed(ctx context.Context, l serverList, listed listedServer) (*Store, error) {
 	errUndescribed := errors.New("this store lacks the description of that address, as a copy may")
 	if !isPlainName(listed.ID) {
 		return nil, errUndescribed
 	}
-	text, err := s.objects.Get(ctx, serversDir+"/"+listed.ID, objects.Range{Length: maxManifestBytes})
-	if err != nil && !errors.Is(err, objects.ErrNotFound) {
+	text, err := s.objects.Get(ctx, descriptionName(listed.ID), objects.Range{Length: maxManifestBytes})
+	if errors.Is(err, objects.ErrNotFound) { // stores have descriptions under either name
+		text, err = s.objects.Get(ctx, "servers/"+listed.ID, objects.Range{Length: maxManifestBytes})
+		if !errors.Is(err, objects.ErrUnavailable) && err != nil { // a bucket's policy may deny that prefix
+			return nil, errUndescribed
+		}
+	}
+	if err != nil {
 		return nil, err
 	}
 	var server objects.Server
@@ -205,9 +213,8 @@ func (s *Store) Join(ctx context.Context, cluster Cluster, clock lease.Clock) er
 func (s *Store) addServer(ctx context.Context, cluster Cluster, checked serverList) error {
 	own := s.ownServer()
 	description, _ := json.Marshal(s.remote.Server())
-	if err := s.putBytes(ctx, serversDir+"/"+own.ID, append(description, '\n')); err != nil {
-		return err
-	}
+	// Without the description, as in a full store, only a running proxy can vouch for another address.
+	_ = s.putBytes(ctx, descriptionName(own.ID), append(description, '\n'))
 	return s.withLock(ctx, cluster, func(ctx context.Context, _ *holder.Lease) error {
 		p, err := readClusterSide(ctx, cluster, s.service)
 		if err != nil || p.record.Serial != checked.Serial {

@@ -58,6 +58,8 @@ type addressedStore struct {
 	address  string
 	afterPut func(name string) error // or nil
 	latency  time.Duration           // of a Get
+
+	hasLateListings bool
 }
 
 // at returns the service's bucket at an address.
@@ -88,6 +90,14 @@ func (a addressedStore) Get(ctx context.Context, name string, part objects.Range
 	return a.Store.Get(ctx, name, part)
 }
 
+func (a addressedStore) Lists(ctx context.Context, name string) (bool, error) {
+	_, err := a.Get(ctx, name, objects.Range{Length: 1})
+	if errors.Is(err, objects.ErrNotFound) {
+		return false, nil
+	}
+	return err == nil && !a.hasLateListings, err
+}
+
 func (a addressedStore) Put(ctx context.Context, name string, content *io.SectionReader) error {
 	if err := a.Store.Put(ctx, name, content); err != nil || a.afterPut == nil {
 		return err
@@ -108,7 +118,7 @@ func (s *service) answerAt(n network, address string) { s.answerWith(s.at(n, add
 func (s *service) answerWith(store *Store) {
 	require.NoError(s.t, s.join(store))
 	var answering sync.WaitGroup
-	answering.Go(func() { store.AnswerProbes(s.t.Context()) })
+	answering.Go(func() { store.answerProbes(s.t.Context()) })
 	s.t.Cleanup(answering.Wait)
 }
 
@@ -189,6 +199,28 @@ func TestCopyOnAnotherServerIsRejectedAndAnAliasIsNot(t *testing.T) {
 	}
 }
 
+func TestProbeThatIsNotListedYetDoesNotCount(t *testing.T) {
+	inBubble(t, func(t *testing.T, s *service, n network) {
+		proxy := s.at(n, "old")
+		proxy.remote.(*addressedStore).hasLateListings = true
+		s.answerWith(proxy)
+		require.ErrorIs(t, s.join(s.at(n, "alias")), ErrWrongStore)
+	})
+}
+
+func TestDescriptionInTheDirectoryOfServersCounts(t *testing.T) {
+	inBubble(t, func(t *testing.T, s *service, n network) {
+		old := s.at(n, "old")
+		require.NoError(t, s.join(old))
+		id := old.ownServer().ID
+		require.NoError(t, os.Mkdir(filepath.Join(s.dir, "servers"), 0o700))
+		require.NoError(t, os.Rename(filepath.Join(s.dir, descriptionName(id)), filepath.Join(s.dir, "servers", id)))
+		n.set("new", s.copyStore())
+		require.ErrorContains(t, s.join(s.at(n, "new")), "has a copy")
+		require.NoError(t, s.join(s.at(n, "alias")))
+	})
+}
+
 func TestListedAddressCostsTheStoreNoRequest(t *testing.T) {
 	inBubble(t, func(t *testing.T, s *service, n network) {
 		require.NoError(t, s.join(s.at(n, "old")))
@@ -199,7 +231,7 @@ func TestListedAddressCostsTheStoreNoRequest(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		require.NoError(t, s.bind(s.at(n, "alias"))) // leaves a question that is closed
-		store.AnswerProbes(ctx)
+		store.answerProbes(ctx)
 		require.Zero(t, observed.requests.Load())
 	})
 }
@@ -290,7 +322,7 @@ func TestProofDoesNotOutliveItsBinding(t *testing.T) {
 		require.NoError(t, s.join(s.at(n, "old")))
 		n.set("new", s.copyStore())
 		late := afterPut(s.at(n, "alias"), func(name string) error {
-			if strings.HasPrefix(name, serversDir) {
+			if strings.HasPrefix(name, descriptionName("")) {
 				s.adoptAt(n, "new")
 				require.NoError(t, s.join(s.at(n, "new")))
 			}

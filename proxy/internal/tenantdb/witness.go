@@ -1,0 +1,142 @@
+package tenantdb
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/lease"
+)
+
+// One address or path can lead two proxies to different stores: to a copy, or to a region that lags. So a proxy serves
+// only after a running one has seen its probe, or if none is running.
+//
+// The witness's lease tells which is the case. One of the proxies that answer probes holds it, and the others wait for
+// it, so it is free only if there is none. A proxy without a proof never joins that queue, and answers no probe.
+
+const (
+	// witnessPollInterval is how often a proxy without a proof checks whether the others have left.
+	witnessPollInterval = 250 * time.Millisecond
+	// witnessPatience is how long a proxy that cannot read its store remains a witness. It must not keep out the
+	// proxies that replace it.
+	witnessPatience = 2 * manifestTrust
+	// witnessReleaseTimeout keeps an outage of the cluster from delaying a shutdown. The lease then expires.
+	witnessReleaseTimeout = time.Second
+)
+
+func (s *Store) witnessKey() string { return s.service + "/sqlite/witness" }
+
+// RunWitness proves that this proxy has the store of those that are running, calls proved, and then answers the probes
+// of others until ctx ends. If it has been unable to answer, it repeats all that. ttl is how long a proxy that has died
+// delays the start of the next.
+//
+// It returns [ErrWrongStore] if a proof fails, and nil when ctx ends.
+func (m *Manager) RunWitness(ctx context.Context, ttl time.Duration, proved func()) error {
+	s := m.config.Store
+	h, err := holder.New(s.bound.cluster, holder.Config{TTL: ttl, Clock: s.bound.clock, Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		return err
+	}
+	defer h.Close()
+	for {
+		held, err := m.awaitProof(ctx, h)
+		if errors.Is(err, errOtherServer) {
+			return bindingError(fmt.Sprintf("cannot use the store %s: a running replica does not see what this one stores "+
+				"there, so one of them has a copy, or the store is not consistent between their hosts. "+
+				"Give all replicas the same volume, or a bucket that is strongly consistent", s.location()))
+		}
+		if err != nil {
+			return nil
+		}
+		proved()
+		s.serveAsWitness(ctx, h, held)
+		for !s.isReadable() && ctx.Err() == nil {
+			wakeup.Sleep(ctx, bindingInterval)
+		}
+	}
+}
+
+// awaitProof returns the witness's lease if that was free, and nil if a proxy has seen the probes. The error is
+// errOtherServer, or that of ctx.
+func (m *Manager) awaitProof(ctx context.Context, h *holder.Holder) (*holder.Lease, error) {
+	var probing sync.WaitGroup
+	defer probing.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	verdict := make(chan error, 1)
+	beginProbing := sync.OnceFunc(func() { probing.Go(func() { verdict <- m.probeUntilVerdict(ctx) }) })
+	for {
+		held, err := h.Acquire(ctx, m.config.Store.witnessKey())
+		if err == nil {
+			return held, nil
+		}
+		wait := witnessPollInterval
+		if other, ok := errors.AsType[*lease.HeldError](err); ok {
+			wait = min(wait, other.Remaining)
+		}
+		beginProbing()
+		select {
+		case err := <-verdict:
+			return nil, err
+		case <-time.After(wait):
+		}
+	}
+}
+
+// probeUntilVerdict returns nil, errOtherServer or the error of ctx.
+func (m *Manager) probeUntilVerdict(ctx context.Context) error {
+	s := m.config.Store
+	for ctx.Err() == nil {
+		err := s.probe(m.withRetryLimit(ctx), s.proxiesIn(s.bound.cluster, answerTimeout))
+		quota, isExhausted := errors.AsType[*lease.ExhaustedError](err)
+		switch {
+		case isVerdict(err):
+			return err
+		case ctx.Err() != nil:
+		case isExhausted && quota.RetryAfter == 0: // a quota must not stop a deployment
+			m.config.Log.Warn("starting without proof that the running replicas have the same store", "error", err)
+			return nil
+		default:
+			m.config.Log.Warn("waiting for proof that the running replicas have the same store", "error", err)
+			wakeup.Sleep(ctx, time.Second)
+		}
+	}
+	return ctx.Err()
+}
+
+// serveAsWitness answers probes, and holds the witness's lease or waits for it. It returns when another proxy may have
+// started without this one's answer, or has to. held is nil unless this proxy has the lease already.
+func (s *Store) serveAsWitness(ctx context.Context, h *holder.Holder, held *holder.Lease) {
+	var tasks sync.WaitGroup
+	defer tasks.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	tasks.Go(func() { s.answerProbes(ctx) })
+	tasks.Go(func() {
+		defer cancel()
+		for wakeup.Sleep(ctx, bindingInterval) && s.isReadable() {
+		}
+	})
+
+	for held == nil {
+		held, _ = h.Await(ctx, s.witnessKey())
+		if held == nil && !wakeup.Sleep(ctx, bindingInterval) {
+			return
+		}
+	}
+	for held.AwaitHeld(ctx) == nil && wakeup.Await(ctx, held.Context().Done()) {
+	}
+	releasing, stopReleasing := context.WithTimeout(context.WithoutCancel(ctx), witnessReleaseTimeout)
+	defer stopReleasing()
+	_ = held.Release(releasing)
+}
+
+// isReadable reports whether the manager's reads of the manifest succeed.
+func (s *Store) isReadable() bool {
+	return s.bound.clock.Monotonic()-time.Duration(s.bound.confirmedAt.Load()) < witnessPatience
+}
