@@ -48,7 +48,7 @@ type ExportRequest struct {
 	Key string
 	// Path must not exist.
 	Path string
-	// At selects the newest intact version in the history up to that time.
+	// At selects the version that has exactly the writes up to that time; see [InexactError].
 	At time.Time
 	// Version selects exactly that version, which may be a stray.
 	Version Version
@@ -59,21 +59,31 @@ type Exported struct {
 	Version Version `json:"version"`
 	// Time is when its last commit was uploaded, on the clock of the proxy.
 	Time time.Time `json:"time"`
-	Precision
+	// Exact is always true.
+	Exact bool `json:"exact"`
 	// Strays has the last version of each series that is not part of the history.
 	Strays []Version `json:"strays,omitempty"`
 	// Corrupt names the objects that the export had to do without.
 	Corrupt []string `json:"corrupt,omitempty"`
 }
 
-// Precision says how close an export is to what was requested.
-type Precision struct {
-	// Exact says that it has every write up to [ExportRequest].At, and no later one. An export without that is exact.
-	Exact bool `json:"exact"`
-	// IncompleteSince is set if it may lack writes. Those are from that time on.
-	IncompleteSince time.Time `json:"incomplete_since,omitzero"`
+// InexactError means that no version is known to have every write up to [ExportRequest].At, and no later one.
+type InexactError struct {
+	// Nearest is the newest intact version up to that time.
+	Nearest Version
+	// IncompleteSince is set if that may lack writes. Those are from that time on.
+	IncompleteSince time.Time
 	// ClocksDisagree says that the uploads' times decrease somewhere, so that another version fits the time too.
-	ClocksDisagree bool `json:"clocks_disagree,omitzero"`
+	ClocksDisagree bool
+}
+
+func (e *InexactError) Error() string {
+	reason := "the clock of a proxy was wrong, so several versions fit it"
+	if !e.IncompleteSince.IsZero() {
+		reason = "the history after " + e.IncompleteSince.Format(time.RFC3339Nano) + " was dropped or is corrupt"
+	}
+	return fmt.Sprintf(`no export is exact for that time, because %s; to export the newest intact version before it, `+
+		`pass --at %v, or choose another with "leasenode database list"`, reason, e.Nearest)
 }
 
 // Export writes a database to an ordinary SQLite file. It only reads the store, so it needs no cluster, and the
@@ -143,15 +153,14 @@ func (s *Store) Export(ctx context.Context, req ExportRequest) (result Exported,
 	for _, corrupt := range r.corrupt {
 		result.Corrupt = append(result.Corrupt, r.objectName(corrupt.File))
 	}
-	result.Version = last.Version
+	result.Version, result.Exact = last.Version, true
 	result.Time = captured.UTC()
 	return result, r.dir.Save(req.Path)
 }
 
-// restoreRequested returns a chain that is not empty, or an error. It sets the precision of result, and adds the corrupt
-// objects that are not in r.corrupt.
+// restoreRequested returns a chain that is not empty, or an error. It adds the corrupt objects that are not in r.corrupt
+// to result.
 func (r *restorer) restoreRequested(ctx context.Context, c catalog.Catalog, req ExportRequest, result *Exported) (chain []catalog.File, err error) {
-	result.Exact = true
 	isListed := slices.ContainsFunc(c.Files, func(f catalog.File) bool { return f.Version == req.Version })
 	if isListed {
 		chain, err = r.restore(ctx, c, req.Version)
@@ -171,8 +180,9 @@ func (r *restorer) restoreRequested(ctx context.Context, c catalog.Catalog, req 
 	if err != nil {
 		return nil, err
 	}
+	var inexact *InexactError
 	if req.Version.IsZero() {
-		chain, result.Precision, err = p.restoreAt(ctx, req.At)
+		chain, inexact, err = p.restoreAt(ctx, req.At)
 	} else {
 		chain, err = p.restoreNamed(ctx, req.Version)
 	}
@@ -188,5 +198,8 @@ func (r *restorer) restoreRequested(ctx context.Context, c catalog.Catalog, req 
 		}
 	}
 	result.Corrupt = p.corruption
+	if err == nil && inexact != nil {
+		return nil, inexact
+	}
 	return chain, err
 }

@@ -5,6 +5,7 @@ package tenantdb
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"io"
 	"io/fs"
@@ -131,10 +132,29 @@ func (s *service) export(at time.Time) (string, error) {
 	return notes, err
 }
 
-func (s *service) exportAs(req ExportRequest) (notes string, result Exported, err error) {
+// exported is an export, which may have needed a second attempt.
+type exported struct {
+	Exported
+	InexactError
+}
+
+func (s *service) exportAs(req ExportRequest) (notes string, result exported, err error) {
+	return s.exportNearest(s.store(Location{s.dir, "notes"}), req)
+}
+
+// exportNearest follows the advice of an [InexactError], as a user would.
+func (s *service) exportNearest(store *Store, req ExportRequest) (notes string, result exported, err error) {
 	req.Key = acme
 	req.Path = filepath.Join(s.tempDir(), "export.db")
-	result, err = s.store(Location{s.dir, "notes"}).Export(s.t.Context(), req)
+	result.Exported, err = store.Export(s.t.Context(), req)
+	if inexact, ok := errors.AsType[*InexactError](err); ok {
+		require.NoFileExists(s.t, req.Path)
+		require.ErrorContains(s.t, err, fmt.Sprint("--at ", inexact.Nearest))
+		corrupt := result.Corrupt
+		notes, result, err = s.exportNearest(store, ExportRequest{Version: inexact.Nearest})
+		result.InexactError, result.Exact, result.Corrupt = *inexact, false, corrupt
+		return notes, result, err
+	}
 	if err != nil {
 		return "", result, err
 	}

@@ -90,7 +90,7 @@ func (c *chronicle) write(o owner, count int) owner {
 }
 
 // check exports a moment. An export that is not exact must say so, and have an earlier state.
-func (c *chronicle) check(i int) Exported {
+func (c *chronicle) check(i int) exported {
 	c.t.Helper()
 	notes, result, err := c.exportAs(ExportRequest{At: c.moments[i].at})
 	require.NoError(c.t, err, "moment %d", i)
@@ -280,11 +280,8 @@ func (s headerOnlyStore) Get(ctx context.Context, name string, part objects.Rang
 func (s *service) exportWithHeaderOnly(at time.Time, path string, fail func(path string) error) (notes string, err error) {
 	store := s.store(Location{s.dir, "notes"})
 	store.objects.Store = headerOnlyStore{store.objects.Store, path, fail}
-	req := ExportRequest{Key: acme, At: at, Path: filepath.Join(s.tempDir(), "export.db")}
-	if _, err := store.Export(s.t.Context(), req); err != nil {
-		return "", err
-	}
-	return connect(s.t, req.Path).notes(), nil
+	notes, _, err = s.exportNearest(store, ExportRequest{At: at})
+	return notes, err
 }
 
 func failForGood(string) error { return objects.Permanent(objects.ErrUnavailable) }

@@ -163,13 +163,13 @@ func (p *past) restoreNamed(ctx context.Context, v catalog.Version) ([]catalog.F
 	return p.restoreVersion(ctx, v)
 }
 
-// restoreAt restores the newest intact version that is not later than a time.
-func (p *past) restoreAt(ctx context.Context, at time.Time) (chain []catalog.File, precision Precision, err error) {
+// restoreAt restores the newest intact version that is not later than a time. inexact is nil if that is exact.
+func (p *past) restoreAt(ctx context.Context, at time.Time) (chain []catalog.File, inexact *InexactError, err error) {
 	candidates, ambiguous := p.timeline.At(at)
 	for opened := true; opened && len(candidates) > 0; {
 		opened, err = p.open(ctx, func(e catalog.Entry) bool { return e.Leads(candidates[0].Version) })
 		if err != nil {
-			return nil, precision, err
+			return nil, nil, err
 		}
 		candidates, ambiguous = p.timeline.At(at)
 	}
@@ -180,12 +180,13 @@ func (p *past) restoreAt(ctx context.Context, at time.Time) (chain []catalog.Fil
 			continue
 		}
 		if err != nil {
-			return nil, precision, err
+			return nil, nil, err
 		}
-		precision.ClocksDisagree = ambiguous
-		precision.IncompleteSince, err = p.incompleteSince(ctx, u.Version, at)
-		precision.Exact = precision == Precision{}
-		return chain, precision, err
+		since, err := p.incompleteSince(ctx, u.Version, at)
+		if ambiguous || !since.IsZero() {
+			inexact = &InexactError{Nearest: u.Version, IncompleteSince: since, ClocksDisagree: ambiguous}
+		}
+		return chain, inexact, err
 	}
 	switch oldest := p.timeline.Oldest(); {
 	case err != nil:
@@ -197,7 +198,7 @@ func (p *past) restoreAt(ctx context.Context, at time.Time) (chain []catalog.Fil
 		_, err = p.files.Chain(p.files.Head())
 		err = gapError{err}
 	}
-	return nil, precision, err
+	return nil, nil, err
 }
 
 // incompleteSince returns the time from which v may lack writes that were acknowledged by at, or zero if it lacks none.
