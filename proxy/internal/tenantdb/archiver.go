@@ -77,12 +77,31 @@ func (a *archiver) trimmed(archive catalog.Archive) catalog.Archive {
 func (a *archiver) trim(ctx context.Context) error {
 	kept := a.trimmed(a.archive)
 	if !a.isSketch {
-		if err := a.deleteEntries(ctx, a.archive.Without(kept)); err != nil {
+		dropped, err := a.unfold(ctx, a.archive.Without(kept))
+		if err != nil {
+			return err
+		}
+		if err := a.deleteEntries(ctx, dropped); err != nil {
 			return err
 		}
 	}
 	a.archive = kept
 	return nil
+}
+
+// unfold returns the objects for which entries stand. It lists the archive only if some are folded.
+func (a *archiver) unfold(ctx context.Context, entries catalog.Archive) (catalog.Archive, error) {
+	isFolded := func(e catalog.Entry) bool { return !e.First.IsZero() }
+	single := slices.DeleteFunc(slices.Clone(entries), isFolded)
+	runs := entries.Without(single)
+	if len(runs) == 0 {
+		return entries, nil
+	}
+	l, err := a.listArchive(ctx, catalog.Epoch{})
+	covered := slices.DeleteFunc(l.entries, func(stored catalog.Entry) bool {
+		return !slices.ContainsFunc(runs, func(run catalog.Entry) bool { return run.Covers(stored) })
+	})
+	return covered.With(single.Without(covered)...), err
 }
 
 // addBatch archives what follows uploads[0].

@@ -50,8 +50,8 @@ type collector struct {
 	nearby  local.Dir // see [archiver]
 	log     *slog.Logger
 
-	listed   bool // most epochs never need the archive
-	archive  archiveListing
+	listed   bool           // most epochs never need the archive
+	archive  archiveListing // folded
 	warnings rate.Sometimes
 }
 
@@ -107,6 +107,7 @@ func (c *collector) collect(ctx context.Context, l listing) (deleted listing, er
 func (c *collector) listArchive(ctx context.Context) error {
 	l, err := c.tenant.listArchive(ctx, c.store.epoch(c.held.ForgottenAtEpoch()))
 	if err == nil {
+		l.entries = l.entries.Folded()
 		c.archive, c.listed = l, true
 	}
 	return err
@@ -193,7 +194,7 @@ func (c *collector) updateArchive(ctx context.Context, a *archiver) error {
 		}
 	}
 	err := a.update(ctx)
-	c.archive.entries = a.archive
+	c.archive.entries = a.archive.Folded()
 	c.log.Debug("updated the history of the database", "entries", len(a.archive), "bytes", a.archive.Bytes())
 	if a.dropped {
 		c.noteDropped(reason)

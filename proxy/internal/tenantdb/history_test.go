@@ -690,6 +690,35 @@ func TestArchiveNamesAreStable(t *testing.T) {
 	}
 }
 
+// The owner's memory, and its work for each upload, follow the number of its entries.
+func TestOwnerKeepsFewEntriesOfManyLogsAndDeletesThemAll(t *testing.T) {
+	chronicleTest(t, func(c *chronicle) {
+		r := c.replica()
+		o := c.grown(r)
+		collector := r.newCollector(o.lease, "")
+		collect := func() {
+			l, err := o.tenant.list(c.t.Context(), catalog.Epoch{})
+			require.NoError(c.t, err)
+			_, err = collector.collect(c.t.Context(), l)
+			require.NoError(c.t, err)
+		}
+		for round := range 4 {
+			c.write(o, 33+round)
+			synctest.Wait()
+			collect()
+		}
+		require.GreaterOrEqual(c.t, len(c.archived("log-")), 3)
+		require.Len(c.t, collector.archive.entries, 2, "a base, and one for the rest")
+		require.Empty(c.t, c.inexact(29))
+
+		o.stop()
+		time.Sleep(2 * r.config.Retention)
+		collector = r.newCollector(r.acquire(acme), "")
+		collect()
+		require.Empty(c.t, slices.Concat(c.archived("log-"), c.archived(pages)))
+	})
+}
+
 // Every later version must read this store. Never regenerate it.
 func TestArchiveOfFormat2IsReadable(t *testing.T) {
 	s := newService(t)

@@ -53,6 +53,14 @@ type Entry struct {
 	// Run is how long the epoch of an origin has run.
 	Run  time.Duration
 	Size int64
+	// First is set if a log stands for several objects, and is the version of the first; see [Archive.Folded].
+	First Version
+}
+
+// Covers reports whether deleting e includes the object of f.
+func (e Entry) Covers(f Entry) bool {
+	isInRun := e.First.Compare(f.Version) <= 0 && f.Version.Compare(e.Version) <= 0
+	return !e.First.IsZero() && isInRun && (f.Kind == Log || f.Kind == Summary)
 }
 
 // File returns a summary as a file.
@@ -75,6 +83,29 @@ func (a Archive) With(entries ...Entry) Archive {
 
 // Without returns the entries of a that are not in other.
 func (a Archive) Without(other Archive) Archive { return without(a, other) }
+
+// Folded returns a with one entry for each run of consecutive logs, and their summaries. A run is kept or deleted whole,
+// so an owner needs no more, and its memory and time do not grow with the history. A restore needs every entry.
+func (a Archive) Folded() (folded Archive) {
+	// start returns where the summaries of the entry at i begin.
+	start := func(i int) int {
+		for i > 0 && folded[i-1].Kind == Summary && folded[i-1].Version == folded[i].Version {
+			i--
+		}
+		return i
+	}
+	for _, e := range a {
+		folded = append(folded, e)
+		last := start(len(folded)-1) - 1
+		if e.Kind != Log || last < 0 || folded[last].Kind != Log || folded[last].Version != e.From {
+			continue
+		}
+		run, first := folded[last], start(last)
+		e.First, e.From, e.Began, e.Size = cmp.Or(run.First, run.Version), run.From, run.Began, folded[first:].Bytes()
+		folded = append(folded[:first], e)
+	}
+	return folded
+}
 
 // Bytes returns the size of all entries.
 func (a Archive) Bytes() (bytes int64) {

@@ -91,6 +91,31 @@ func TestHistoryPastItsLimitIsCloseToAnyTime(t *testing.T) {
 	}
 }
 
+// The writes have bursts, pauses, large commits and moves. They exceed both the retention and the limit on bytes.
+func TestFoldedArchiveLeadsToTheSameDecisions(t *testing.T) {
+	random := rand.New(rand.NewPCG(3, 4))
+	w := newWriter(twoDays)
+	w.limits.Bytes = 96 << 20
+	saved := 0
+	w.folding = func(plain, folded any) {
+		require.Equal(t, plain, folded)
+		saved = max(saved, len(w.archive)-len(w.archive.Folded()))
+	}
+	for range 24 {
+		w.move(t)
+		interval := []time.Duration{time.Second, 20 * time.Second, 2 * time.Minute}[random.IntN(3)]
+		for range 100 + random.IntN(500) {
+			w.now = w.now.Add(interval)
+			w.writeBytes([]int64{100, 8 << 10, 60 << 10}[random.IntN(3)])
+		}
+		w.now = w.now.Add(time.Duration(random.IntN(200)) * time.Minute)
+		w.writeBytes(int64(1 + random.IntN(databaseBytes)))
+	}
+	require.True(t, w.dropped)
+	require.Greater(t, w.now.Sub(w.uploads[0].Time), twoDays)
+	require.Greater(t, saved, 20)
+}
+
 // Each large upload ends a segment, whose base is a whole copy of the database.
 func TestSmallLogsDoNotKeepManyLargeBases(t *testing.T) {
 	w := newWriter(twoDays)

@@ -29,6 +29,8 @@ type writer struct {
 	collectedAt   time.Time
 	uploadedBytes int64
 	dropped       bool
+	// folding, if set, gets the results for a folded archive too.
+	folding func(plain, folded any)
 }
 
 func newWriter(retention time.Duration) *writer {
@@ -135,7 +137,11 @@ func (w *writer) withTimes(uploads []catalog.Upload) []catalog.Upload {
 func (w *writer) archiveAll() {
 	for uploads := w.withTimes(w.Unarchived(w.archive)); len(uploads) > 1 && w.limits.Retention > 0; {
 		n := w.limits.Batch(uploads)
-		for _, e := range w.archive.Extension(w.Catalog, uploads[:n], w.limits) {
+		added := w.archive.Extension(w.Catalog, uploads[:n], w.limits)
+		if w.folding != nil {
+			w.folding(added, w.archive.Folded().Extension(w.Catalog, uploads[:n], w.limits))
+		}
+		for _, e := range added {
 			for _, u := range uploads[1:n] {
 				if e.Leads(u.Previous) {
 					e.Size += u.Size
@@ -156,7 +162,17 @@ func (w *writer) archiveAll() {
 
 func (w *writer) trim() {
 	var dropped bool
-	w.archive, dropped = w.archive.Trim(w.Catalog, w.now, w.limits)
+	before := w.archive
+	w.archive, dropped = before.Trim(w.Catalog, w.now, w.limits)
+	if w.folding != nil {
+		folded := before.Folded()
+		kept, droppedFolded := folded.Trim(w.Catalog, w.now, w.limits)
+		deleted := folded.Without(kept)
+		left := slices.DeleteFunc(before.Without(deleted), func(e catalog.Entry) bool {
+			return slices.ContainsFunc(deleted, func(run catalog.Entry) bool { return run.Covers(e) })
+		})
+		w.folding([]any{w.archive.With(), dropped, w.archive.Kept()}, []any{left.With(), droppedFolded, kept.Kept()})
+	}
 	w.dropped = w.dropped || dropped
 }
 
