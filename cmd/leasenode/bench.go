@@ -33,7 +33,8 @@ one client, and each has one request in flight.
   release     releases each such key once, and stops when none is left
 
 If the cluster does not respond for --timeout, the command prints partial results and
-exits with code 5. Each run has a unique prefix; clean up with "leasenode retire --prefix".`,
+exits with code 5. Each run has a unique prefix, and leaves its keys behind. When --ttl has passed,
+clean up with "leasenode retire --prefix".`,
 		Example: `  leasenode bench --op acquire,renew --clients 64 --duration 10s
   leasenode bench --op get --stale --count 100000 -o json`,
 		Args: noArguments,
