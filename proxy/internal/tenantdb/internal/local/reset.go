@@ -30,7 +30,7 @@ const (
 	// 4 MiB in that time.
 	WatchInterval = 20 * time.Millisecond
 	// retryInterval is how often a WAL is checkpointed that stays too large, but hardly grows. While it does not change
-	// at all, as behind an open cursor, that doubles up to maxRetryInterval.
+	// at all, as behind an open cursor, that soon grows to maxRetryInterval.
 	retryInterval    = 400 * time.Millisecond
 	maxRetryInterval = time.Minute
 )
@@ -74,7 +74,7 @@ func (c *Copy) checkpointIfDue(ctx context.Context, state State) error {
 	attempt := limitAttempt{ended: time.Now(), backoff: retryInterval}
 	attempt.state, _ = c.State() // the next call reports the error
 	if attempt.state == last.state {
-		attempt.backoff = min(2*last.backoff, maxRetryInterval)
+		attempt.backoff = min(8*last.backoff, maxRetryInterval)
 	}
 	c.limited.Store(&attempt)
 	return err
