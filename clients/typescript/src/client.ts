@@ -32,6 +32,7 @@ import type {
   WatchMessage,
   WatchOptions,
 } from './types.js';
+import type { Upkeep } from './upkeep.js';
 import type { Warnings } from './warnings.js';
 import { watch } from './watch.js';
 
@@ -126,6 +127,11 @@ export class Client {
   /** @internal */
   get warnings(): Warnings {
     return this.#transport.warnings;
+  }
+
+  /** @internal */
+  get upkeep(): Upkeep {
+    return this.#transport.upkeep;
   }
 
   /** Acquires a key. If it is held, waits up to `waitMs` and then throws a {@link HeldError}. */

@@ -1,24 +1,23 @@
+import type { Certificates } from './credentials.js';
 import { configureTimer, type Limit } from './limit.js';
 import { sharedLookup } from './lookup.js';
-import { builtin, type Agent, type IncomingMessage, type Socket } from './node.js';
+import { builtin, type IncomingMessage, type Socket } from './node.js';
+import { pools, replaceIntervalMs, sharedPool, type Pool } from './pool.js';
 import { realTime } from './realtime.js';
 
 /** A function compatible with the global `fetch`. */
 export type Fetch = (url: string, init: RequestInit) => Promise<Response>;
 
-/** How long an idle connection is kept: less than a node's 2 min, and a common proxy's 60 s. */
-const idleMs = 50_000;
 /** An unfinished TCP handshake keeps Node.js running, so a background request limits it. */
 const backgroundConnectMs = 2000;
-/** The minimum time between replacements of the pools. */
-const replaceIntervalMs = 5000;
 /** A pooled response that takes this long shows a slow but live connection. */
 const slowResponseMs = 100;
 /** Half of the connections that a node allows to one address by default. */
 const manyLongReads = 1000;
 
 /**
- * Connections has the client's pools of HTTP connections, and replaces them if they go silent.
+ * Connections sends a client's requests through the pools of the process, and replaces the
+ * connections of those pools if they go silent.
  *
  * A firewall can drop established connections without telling either side. For example:
  *
@@ -32,7 +31,7 @@ const manyLongReads = 1000;
  * timeout.
  */
 export class Connections {
-  /** When the pools were last replaced. */
+  /** When this client last replaced its pools. */
   replacedAt = -Infinity;
   /** The open DNS lookups of background requests. Each keeps Node.js running until it ends. */
   backgroundLookups = 0;
@@ -44,22 +43,22 @@ export class Connections {
   #slowResponseAt = -Infinity;
   /** The start time of each long read in progress, by its timeout. */
   readonly #longReads = new Map<Limit, number>();
-  /**
-   * Two pools for each origin. A connection carries one request at a time, so renewals have a pool
-   * of their own, from which no other request can take their connection.
-   */
-  readonly #pools = new Map<string, { agent: Agent; secureContext: object | undefined }>();
+  /** The names of the pools that this client uses. It replaces no others. */
+  readonly #poolNames = new Set<string>();
+  /** Names this client in the pools, without keeping it in memory. */
+  readonly #id = Symbol();
   /** Used instead of the pools if the user has passed a `fetch`, or if this is not Node.js. */
   readonly #fetch: Fetch | undefined;
-  /** Returns the TLS settings. The result is a new object after the certificates have changed. */
-  readonly #secureContext: (() => Promise<object>) | undefined;
+  readonly #loadCertificates: (() => Promise<Certificates>) | undefined;
+  /** Those of the latest request. */
+  #certificates: Certificates | undefined;
 
-  constructor(custom: Fetch | undefined, secureContext?: () => Promise<object>) {
+  constructor(custom: Fetch | undefined, loadCertificates?: () => Promise<Certificates>) {
     this.#fetch = custom;
     if (!builtin('node:http')) {
       this.#fetch ??= (url, init) => fetch(url, init); // in a browser
     }
-    this.#secureContext = secureContext;
+    this.#loadCertificates = loadCertificates;
   }
 
   /** Whether the client controls its connections. */
@@ -67,15 +66,30 @@ export class Connections {
     return !this.#fetch;
   }
 
-  /** Returns how many connections to keep to each node: enough for two polls and a watch. */
-  wanted({ renewal }: { renewal: boolean }): number {
-    return renewal ? 1 : Math.min(3, 1 + this.#longReads.size);
+  /**
+   * Returns a pool for the origin of `url` and the client's certificates. There are two, because a
+   * connection carries one request at a time: no other request can take that of a renewal.
+   */
+  pool(url: string, { renewal }: { renewal: boolean }): Pool {
+    const name = `${new URL(url).origin} ${renewal} ${this.#certificates?.digest}`;
+    this.#poolNames.add(name);
+    return sharedPool(name);
+  }
+
+  /**
+   * Returns how many connections the process should keep to `node`: one for the renewals of each
+   * client that `holds` leases, and for other requests enough for two polls and a watch.
+   */
+  wanted(node: string, { renewal, holds }: { renewal: boolean; holds: boolean }): number {
+    const pool = this.pool(node, { renewal });
+    return renewal
+      ? Math.max(1, pool.claim(this.#id, holds ? 1 : 0))
+      : Math.min(3, 1 + pool.claim(this.#id, this.#longReads.size));
   }
 
   /** Returns how many pooled connections to `node` are open, whether idle or in use. */
-  count(node: string, pool: { renewal: boolean }): number {
-    const { sockets, freeSockets } = this.#pools.get(poolName(node, pool))?.agent ?? {};
-    return [sockets, freeSockets].flatMap((lists) => Object.values(lists ?? {}).flat()).length;
+  count(node: string, kind: { renewal: boolean }): number {
+    return this.pool(node, kind).size;
   }
 
   /**
@@ -96,11 +110,12 @@ export class Connections {
       );
     }
 
-    const secure = /^https:/i.test(url) || this.#secureContext;
+    const secure = /^https:/i.test(url) || this.#loadCertificates;
     const http = builtin(secure ? 'node:https' : 'node:http')!;
-    const secureContext = await this.#secureContext?.();
-    const pooledAgent = this.#pooledAgent(poolName(url, { renewal }), http, secureContext);
-    const agent = fresh ? new http.Agent({ secureContext }) : pooledAgent;
+    this.#useCertificates(await this.#loadCertificates?.());
+    const secureContext = this.#certificates?.secureContext;
+    const pool = this.pool(url, { renewal });
+    const agent = fresh ? new http.Agent({ secureContext }) : pool.agent(http, secureContext);
 
     const { method, headers, body, signal } = init;
     const lookup = background ? this.#lookUpInBackground : this.#lookUp;
@@ -133,20 +148,13 @@ export class Connections {
     });
   };
 
-  /** Returns the named pool, which it replaces if the certificates have changed. */
-  #pooledAgent(
-    name: string,
-    http: { Agent: new (options: object) => Agent },
-    secureContext: object | undefined,
-  ): Agent {
-    let pool = this.#pools.get(name);
-    if (!pool || pool.secureContext !== secureContext) {
-      retire(pool?.agent);
-      const agent = new http.Agent({ secureContext, keepAlive: true, timeout: idleMs });
-      pool = { agent, secureContext };
-      this.#pools.set(name, pool);
+  /** After a rotation, closes the connections that have the previous certificates. */
+  #useCertificates(certificates: Certificates | undefined): void {
+    if (certificates?.digest !== this.#certificates?.digest) {
+      this.#poolNames.forEach((name) => pools.get(name)?.retire());
+      this.#poolNames.clear();
+      this.#certificates = certificates;
     }
-    return pool.agent;
   }
 
   /**
@@ -184,8 +192,7 @@ export class Connections {
     const untilReplacementMs = this.replacedAt + replaceIntervalMs - now;
     if (untilReplacementMs <= 0) {
       this.replacedAt = now;
-      this.#pools.forEach(({ agent }) => retire(agent));
-      this.#pools.clear();
+      this.#poolNames.forEach((name) => pools.get(name)?.replace(now));
     }
     // If it is too soon to replace the pools, the long reads time out when that becomes possible.
     // There may be no later fresh request that would end them.
@@ -197,20 +204,6 @@ export class Connections {
       if (started < startedBefore) {
         limit.shorten(toMs);
       }
-    }
-  }
-}
-
-function poolName(url: string, { renewal }: { renewal: boolean }): string {
-  return `${new URL(url).origin} ${renewal}`;
-}
-
-/** Closes a pool's connections as soon as they are idle. */
-function retire(agent: Agent | undefined): void {
-  if (agent) {
-    agent.maxFreeSockets = 0;
-    for (const socket of Object.values(agent.freeSockets).flat()) {
-      socket.destroy();
     }
   }
 }

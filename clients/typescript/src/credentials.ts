@@ -14,6 +14,13 @@ export interface TLSOptions {
   keyFile?: string | undefined;
 }
 
+/** The content of a client's TLS files. */
+export interface Certificates {
+  /** Is equal only for equal content. A path says nothing about what a client has read from it. */
+  digest: string;
+  secureContext: object;
+}
+
 /** How long a request waits for a file to be read, before it uses the previous content. */
 const maxReadMs = 250;
 
@@ -58,8 +65,8 @@ export function parseToken(text: string): string {
   return token;
 }
 
-/** Returns a function that provides a secure context with the current certificates. */
-export function tlsContext(tls: TLSOptions, warn: Warn): () => Promise<object> {
+/** Returns a function that provides the current certificates. */
+export function tlsContext(tls: TLSOptions, warn: Warn): () => Promise<Certificates> {
   checkNames(tls, ['caFile', 'certFile', 'keyFile']);
   if (Boolean(tls.certFile) !== Boolean(tls.keyFile)) {
     throw new InvalidError('tls', 'has only one of certFile and keyFile', 'given both or neither');
@@ -73,8 +80,9 @@ export function tlsContext(tls: TLSOptions, warn: Warn): () => Promise<object> {
       // Like Go, trust every certificate in the file, and not only the roots.
       allowPartialTrustChain: ca !== undefined,
     };
+    const digest = builtin('node:crypto')!.hash('sha256', JSON.stringify(options));
     try {
-      return builtin('node:tls')!.createSecureContext(options);
+      return { digest, secureContext: builtin('node:tls')!.createSecureContext(options) };
     } catch (error) {
       const problem = `is corrupt, or does not match the first certificate in ${tls.certFile}`;
       throw new Error(`the private key in ${tls.keyFile} ${problem}: ${(error as Error).message}`);
@@ -93,6 +101,12 @@ function parseFile(
   } catch (error) {
     throw new Error(`${path}: ${(error as Error).message}`);
   }
+}
+
+/** Pins a path to the working directory, because another one may have other credentials. */
+function absolute(path: string): string {
+  const { isAbsolute, resolve } = builtin('node:path')!;
+  return isAbsolute(path) ? path : `${resolve()}/${path}`; // `resolve(path)` misreads "link/.."
 }
 
 /**
@@ -123,7 +137,9 @@ function reloading<T>(
     }
   };
 
+  let absolutePaths: Files['paths'];
   try {
+    absolutePaths = paths.map((path) => path && absolute(path));
     const reloadable = paths.every((path) => !path || fs.statSync(path).isFile());
     // One pipe can have both the certificate and the key.
     const texts = new Map<string | undefined, string>();
@@ -143,7 +159,9 @@ function reloading<T>(
   // Concurrent calls share one reload. This promise resolves when it ends, or after maxReadMs.
   let sharedReload: Promise<unknown> | undefined;
   const reload = (): Promise<void> => {
-    const reads = paths.map((path) => (path ? readSmallFile(fs, path, maxBytes) : undefined));
+    const reads = absolutePaths.map((path) =>
+      path ? readSmallFile(fs, path, maxBytes) : undefined,
+    );
     return Promise.all(reads)
       .then(parseIfChanged)
       .catch((error) => warn(invalid(error)))

@@ -26,7 +26,7 @@ interface ClientRequest {
   end(body: unknown): void;
 }
 
-interface HTTP {
+export interface HTTP {
   Agent: new (options: object) => Agent;
   request(url: string, options: object, respond: (message: IncomingMessage) => void): ClientRequest;
 }
@@ -44,7 +44,10 @@ interface Modules {
       disable(): void;
     };
   };
-  'node:crypto': { X509Certificate: new (pem: string) => object };
+  'node:crypto': {
+    X509Certificate: new (pem: string) => object;
+    hash(algorithm: string, data: string): string;
+  };
   'node:dns': { lookup(host: string, options: object, done: (...result: unknown[]) => void): void };
   'node:fs': {
     promises: { open(path: string): Promise<FileHandle> };
@@ -57,7 +60,11 @@ interface Modules {
   'node:http': HTTP;
   'node:https': HTTP;
   'node:os': { hostname(): string; uptime(): number };
-  'node:path': { join(...parts: string[]): string };
+  'node:path': {
+    join(...parts: string[]): string;
+    isAbsolute(path: string): boolean;
+    resolve(): string;
+  };
   'node:tls': { createSecureContext(options: object): object };
 }
 

@@ -137,6 +137,9 @@ export class Renewer {
 
   /** Does everything that is due, and sets the timer. */
   #tick(): void {
+    if (this.#grants.size > 0) {
+      this.host.client.upkeep.holding();
+    }
     if (this.#slot.session?.needsReplacement) {
       this.#dropSession(this.#slot.session);
     }

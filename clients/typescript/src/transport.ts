@@ -250,6 +250,9 @@ export class Transport {
     extraHeaders: Record<string, string>,
     signal: AbortSignal,
   ): Promise<Accepted> {
+    if (request.path !== statusRequest.path) {
+      this.upkeep.used(); // its own requests must not keep it running
+    }
     const body = request.body ? JSON.stringify(request.body) : null;
     const connection = this.#chooseConnection(node, request);
     const headers = await this.#withAuthorization({ ...extraHeaders, ...notFromWebPage }, signal);

@@ -25,6 +25,9 @@ interface Sender {
 /**
  * Upkeep prepares for a failure in the background: it learns the members, and stays connected to
  * them. Except for the first member list, its requests use only the budget's spare tokens.
+ *
+ * A client has no close method, so only its use schedules a pass, and a pass never schedules
+ * another. A client that has finished therefore makes one last pass, and then has no timer.
  */
 export class Upkeep {
   /** Set once the client holds, waits or watches. */
@@ -36,15 +39,25 @@ export class Upkeep {
   /** Short while the address of a member is missing, because the cluster may be starting. */
   #discoveryIntervalMs = firstPassMs;
   #servingNode = '';
-  readonly #connecting = new Set<string>();
-  readonly #pingedAt = new Map<string, number>();
+  #passScheduled = false;
+  /** Whether a holder has had a lease since the last pass. */
+  #holds = false;
 
   constructor(transport: Sender, { fixedEndpoints }: { fixedEndpoints: boolean }) {
     this.#transport = transport;
     this.#discovers = !fixedEndpoints;
-    if (this.#discovers || transport.connections.pooled) {
-      Upkeep.#later(new WeakRef(this), firstPassMs);
-    }
+    this.#schedulePass(() => firstPassMs);
+  }
+
+  /** Notes that the application has caused a request, or received a message. */
+  used(): void {
+    this.#schedulePass(passIntervalMs);
+  }
+
+  /** Notes that a holder has a lease. That is use too, however rare its renewals are. */
+  holding(): void {
+    this.#holds = true;
+    this.used();
   }
 
   /** Notes that `node` has served a request. After a failover, the members may have changed. */
@@ -57,19 +70,17 @@ export class Upkeep {
     this.#servingNode = node;
   }
 
-  /**
-   * Schedules a pass. A client has no close method, so the timer must keep neither the client nor
-   * the process alive. That is why this method is static and takes a weak reference.
-   */
-  static #later(ref: WeakRef<Upkeep>, ms: number): void {
-    const timer = realTime.setTimeout(() => {
-      const upkeep = ref.deref();
-      if (upkeep) {
-        Upkeep.#later(ref, passIntervalMs());
-        upkeep.#pass();
-      }
-    }, ms);
-    configureTimer(timer, { keepAlive: false });
+  #schedulePass(delayMs: () => number): void {
+    const hasWork = this.#discovers || this.#transport.connections.pooled;
+    if (hasWork && !this.#passScheduled) {
+      this.#passScheduled = true;
+      const timer = realTime.setTimeout(() => {
+        this.#pass();
+        this.#passScheduled = false;
+        this.#holds = false;
+      }, delayMs());
+      configureTimer(timer, { keepAlive: false });
+    }
   }
 
   #pass(): void {
@@ -82,12 +93,11 @@ export class Upkeep {
     }
     // If lookups overlapped while DNS is down, the process could never exit.
     if (this.stayConnected && connections.pooled && connections.backgroundLookups === 0) {
-      const nodes = endpoints.known.filter((url) => !this.#connecting.has(url));
+      const nodes = endpoints.known.filter((url) => URL.canParse(url)); // a member's may be invalid
       // Start anywhere, or a node that stays down could take the only token of every pass.
       const first = Math.floor(Math.random() * nodes.length);
       for (const node of [...nodes.slice(first), ...nodes.slice(0, first)]) {
-        this.#connecting.add(node);
-        void this.#connect(node).finally(() => this.#connecting.delete(node));
+        void this.#connect(node, { holds: this.#holds });
       }
     }
   }
@@ -114,27 +124,32 @@ export class Upkeep {
   }
 
   /** Opens the missing connections to `node`, or keeps them from becoming idle. */
-  async #connect(node: string): Promise<void> {
+  async #connect(node: string, { holds }: { holds: boolean }): Promise<void> {
     const { budget, connections } = this.#transport;
     // A node that is down costs only the first ping.
-    for (const pool of [{ renewal: true }, { renewal: false }]) {
-      const name = `${node} ${pool.renewal}`;
-      const wanted = connections.wanted(pool);
-      const isIdle = realTime.now() - (this.#pingedAt.get(name) ?? -Infinity) >= refreshMs;
-      if (!isIdle && connections.count(node, pool) >= wanted) {
+    for (const renewal of [true, false]) {
+      const pool = connections.pool(node, { renewal });
+      const wanted = connections.wanted(node, { renewal, holds });
+      if (pool.pinging) {
+        return;
+      }
+      const isIdle = realTime.now() - pool.pingedAt >= refreshMs;
+      if (!isIdle && connections.count(node, { renewal }) >= wanted) {
         continue;
       }
       const paid = budget.takeSpare(wanted);
       if (!paid) {
         return;
       }
+      pool.pinging = true;
       // The pings are concurrent, so that each needs a connection.
-      const pings = Array.from({ length: wanted }, () => this.#transport.ping(node, pool));
+      const pings = Array.from({ length: wanted }, () => this.#transport.ping(node, { renewal }));
       const responded = await Promise.all(pings);
+      pool.pinging = false;
       if (responded.includes(false)) {
         return;
       }
-      this.#pingedAt.set(name, realTime.now());
+      pool.pingedAt = realTime.now();
       budget.earnSpare();
     }
   }

@@ -45,6 +45,7 @@ export async function* watch(
           transport.budget.earn(undefined, { paid: true });
         }
         transport.upkeep.stayConnected = true;
+        transport.upkeep.used();
         // Only end the outage warning. transport.served() would also mark the endpoint as healthy,
         // but the connections that other calls use may be dead while this stream works.
         transport.warnings.served();

@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import dns from 'node:dns';
 import test from 'node:test';
-import { Holder } from 'leasenode';
+import { Client, Holder } from 'leasenode';
 import { Connections } from '../dist/cjs/connections.js';
 import { timeoutSignal } from '../dist/cjs/limit.js';
 import { Transport } from '../dist/cjs/transport.js';
@@ -22,9 +22,12 @@ const failure = (reason, fields) => ({
 async function serve(path, body, latencyMs) {
   const lease = ({ key, owner, session = '0' }) => ({
     ...{ key, owner, session, epoch: '1', forgotten_at_epoch: '0', evicted: false, attributes: {} },
-    ...{ lease_until_ms: 0, remaining_ms: 10_000, changed: true },
+    ...{ lease_until_ms: 0, remaining_ms: body.ttl_ms ?? 10_000, changed: true },
   });
   await sleep(latencyMs + (body.wait_ms ?? 10));
+  if (path === '/v1/status') {
+    return { members: [{ id: 'd', api_addr: '[fe80::1%eth0]:7201' }] }; // no valid URL
+  }
   if (body.key?.startsWith('busy')) {
     return failure('LEASE_HELD', { record: lease({ ...body, owner: 'x' }), queue_position: 0 });
   }
@@ -387,12 +390,14 @@ test('client starts no lookups in the background while one hangs', async (t) => 
   const options = { connections, token: () => '', fixedEndpoints: true, identity: {} };
   const transport = new Transport(['http://a', 'http://b'], options);
   transport.upkeep.stayConnected = true;
+  const use = setInterval(() => transport.upkeep.used(), 1000);
   await run(sleep(30_000));
   assert.equal(lookup.mock.callCount(), 2);
 
   lookup.mock.calls.forEach((call) => call.arguments.at(-1)(new Error('timeout')));
   await run(sleep(5000));
   assert.equal(lookup.mock.callCount(), 4);
+  clearInterval(use);
   transport.upkeep.stayConnected = false;
   await run(sleep(15_000)); // leaves no timer to the next test
 });
@@ -403,3 +408,73 @@ test('client that only reads keeps no connections', async (t) => {
   await run(client.get('k').then(() => sleep(10_000)));
   assert.equal(nodes.sent.length, 1);
 });
+
+/** Returns another client of the nodes that `simulate` has set up. */
+const newClient = (options) =>
+  new Client(['http://a', 'http://b', 'http://c'], { clock: () => performance.now(), ...options });
+
+const uses = {
+  read: (client) => client.get('k'),
+  'held a lease': (client) => new Holder(client).run('k', () => sleep(5000)),
+  'let a lease expire': (client) => new Holder(client, { renewal: 'manual' }).acquire('k'),
+  waited: (client) => assert.rejects(new Holder(client).waitFor('busy', { waitMs: 3000 })),
+  async watched(client) {
+    for await (const _ of client.watch({ key: 'k' })) {
+      break;
+    }
+  },
+};
+
+for (const [name, use] of Object.entries(uses)) {
+  test(`client that has ${name} stops sending requests`, async (t) => {
+    const nodes = new Nodes(t);
+    const { run } = simulate(t);
+    const client = newClient();
+    await run(use(client).then(() => sleep(20_000)));
+    const before = nodes.sent.length;
+    await run(sleep(70_000));
+    assert.deepEqual(nodes.sent.slice(before), []);
+
+    await run(client.get('k').then(() => sleep(5000)));
+    assert.ok(
+      nodes.sent.slice(before).some(({ path }) => path === '/v1/status'),
+      'it resumes',
+    );
+  });
+}
+
+for (const state of ['up', 'frozen']) {
+  test(`clients of many jobs share their pings of a node that is ${state}`, async (t) => {
+    const nodes = new Nodes(t);
+    const { run } = simulate(t);
+    nodes.set('a', state);
+    const job = () => new Holder(newClient({ fixedEndpoints: true })).run('k', () => {});
+    await run(Promise.all(Array.from({ length: 100 }, job)).then(() => sleep(20_000)));
+    const pings = nodes.sent.filter(({ node, path }) => node === 'a' && path === '/v1/ping');
+    assert.ok(pings.length >= 1 && pings.length <= 2, `${pings.length} pings`);
+  });
+}
+
+for (const [holders, wanted] of [
+  [1, 1],
+  [3, 3],
+  [20, 8],
+]) {
+  test(`${holders} holders with rare renewals keep ${wanted} connections for them`, async (t) => {
+    const nodes = new Nodes(t);
+    const { run } = simulate(t);
+    const all = Array.from(
+      { length: holders },
+      () => new Holder(newClient(), { ttlMs: 3_600_000 }),
+    );
+    t.after(() => all.forEach((holder) => holder.close()));
+    await run(Promise.all(all.map((holder) => holder.acquire('k'))).then(() => sleep(60_000)));
+    const before = nodes.sent.length;
+    await run(sleep(40_000));
+    for (const node of ['a', 'b', 'c']) {
+      assert.equal(new Connections().count(`http://${node}`, { renewal: true }), wanted);
+      const pings = nodes.sent.slice(before).filter((one) => one.node === node);
+      assert.ok(pings.length > wanted && !pings.some(({ dialed }) => dialed));
+    }
+  });
+}

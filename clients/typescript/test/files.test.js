@@ -41,7 +41,7 @@ test('files as users save them', async (t) => {
   await once(server.listen(0, '127.0.0.1'), 'listening');
   t.after(() => server.close());
   // Throws unless the client trusts the root, and presents its whole chain.
-  const handshake = async (secureContext) => {
+  const handshake = async ({ secureContext }) => {
     const { port } = server.address();
     const socket = connect({ host: '127.0.0.1', port, servername: 'localhost', secureContext });
     assert.equal((await socket.toArray()).join(''), 'true');

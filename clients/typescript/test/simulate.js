@@ -2,6 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { Client } from 'leasenode';
+import { pools } from '../dist/cjs/pool.js';
 import { realTime } from '../dist/cjs/realtime.js';
 
 /** Replaces Math.random with a seeded generator (MINSTD), for the same jitter in every run. */
@@ -34,6 +35,7 @@ export function simulate(t, respond, { nodes = ['a', 'b', 'c'], ...options } = {
     Object.assign(realTime, real);
     delete performance.now;
   });
+  pools.clear(); // their times are from another clock
   seedRandom(t);
   const attempts = [];
   const warnings = [];
