@@ -194,16 +194,36 @@ func TestReplicaJoinsASlowOne(t *testing.T) {
 	})
 }
 
-// A deployment may be what repairs the access to the store. The old replica needs a new proof when it recovers.
-func TestReplicaThatCannotReadItsStoreKeepsNoOtherOut(t *testing.T) {
+func TestReplicaOnACopyDoesNotServeDuringAnOutageOfTheStore(t *testing.T) {
 	simulateNotes(t, func(s *notesService) {
-		broken := s.launchAt("", &faultyStore{memoryStore: s.objects})
-		s.await("it is ready", broken.ready)
-		broken.write("a")
-		heal := broken.objects.inject("", reject)
-		next := s.launchAt("", &faultyStore{memoryStore: s.objects.clone()})
-		s.await("it is ready", next.ready)
+		first := s.startAt("")
+		first.write("a")
+		copied := s.objects.clone()
+		first.write("b")
+		heal := first.objects.inject("", reject)
+		onCopy := s.launchAt("", &faultyStore{memoryStore: copied})
+		time.Sleep(2 * time.Minute)
+		require.False(s, onCopy.ready())
+		require.Contains(s, onCopy.log.String(), "waiting for proof")
 		heal()
-		broken.requireWrongStore()
+		onCopy.requireWrongStore()
+		s.await("the first has recovered", first.ready)
+		first.write("c")
+	})
+}
+
+func TestStandbyIsAWitnessWithoutFurtherProbes(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		s.config.Keys, s.config.Keyless, s.config.Callback = []string{"main"}, nil, "/hook"
+		leader, standby := s.startAt(""), s.startAt("")
+		leader.write("main")
+		probes := standby.objects.inject("put tenants/check-", func(_ context.Context, call storeCall) error {
+			call.apply()
+			return nil
+		})
+		time.Sleep(80 * time.Second)
+		require.Zero(s, probes())
+		require.NoError(s, leader.stop())
+		s.launchAt("", &faultyStore{memoryStore: s.objects.clone()}).requireWrongStore()
 	})
 }

@@ -17,14 +17,12 @@ import (
 // only after a running one has seen its probe, or if none is running.
 //
 // The witness's lease tells which is the case. One of the proxies that answer probes holds it, and the others wait for
-// it, so it is free only if there is none. A proxy without a proof never joins that queue, and answers no probe.
+// it, so it is free only if there is none. A proxy without a proof never joins that queue, and answers no probe. One whose
+// store is down remains a witness, or a proxy with a copy would take its place during the outage.
 
 const (
 	// witnessPollInterval is how often a proxy without a proof checks whether the others have left.
 	witnessPollInterval = 250 * time.Millisecond
-	// witnessPatience is how long a proxy that cannot read its store remains a witness. It must not keep out the
-	// proxies that replace it.
-	witnessPatience = 2 * manifestTrust
 	// witnessReleaseTimeout keeps an outage of the cluster from delaying a shutdown. The lease then expires.
 	witnessReleaseTimeout = time.Second
 )
@@ -32,7 +30,7 @@ const (
 func (s *Store) witnessKey() string { return s.service + "/sqlite/witness" }
 
 // RunWitness proves that this proxy has the store of those that are running, calls proved, and then answers the probes
-// of others until ctx ends. If it has been unable to answer, it repeats all that. ttl is how long a proxy that has died
+// of others until ctx ends. If it has lost the lease, it repeats all that. ttl is how long a proxy that has died
 // delays the start of the next.
 //
 // It returns [ErrWrongStore] if a proof fails, and nil when ctx ends.
@@ -55,9 +53,6 @@ func (m *Manager) RunWitness(ctx context.Context, ttl time.Duration, proved func
 		}
 		proved()
 		s.serveAsWitness(ctx, h, held)
-		for !s.isReadable() && ctx.Err() == nil {
-			wakeup.Sleep(ctx, bindingInterval)
-		}
 	}
 }
 
@@ -102,26 +97,22 @@ func (m *Manager) probeUntilVerdict(ctx context.Context) error {
 			m.config.Log.Warn("starting without proof that the running replicas have the same store", "error", err)
 			return nil
 		default:
-			m.config.Log.Warn("waiting for proof that the running replicas have the same store", "error", err)
+			m.config.Log.Warn("waiting for proof that the running replicas have the same store; "+
+				"if they have lost their access to it for good, stop them", "error", err)
 			wakeup.Sleep(ctx, time.Second)
 		}
 	}
 	return ctx.Err()
 }
 
-// serveAsWitness answers probes, and holds the witness's lease or waits for it. It returns when another proxy may have
-// started without this one's answer, or has to. held is nil unless this proxy has the lease already.
+// serveAsWitness answers probes, and holds the witness's lease or waits for it. It returns when it has lost that, so
+// that another proxy may have started without a proof. held is nil unless this proxy has the lease already.
 func (s *Store) serveAsWitness(ctx context.Context, h *holder.Holder, held *holder.Lease) {
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	tasks.Go(func() { s.answerProbes(ctx) })
-	tasks.Go(func() {
-		defer cancel()
-		for wakeup.Sleep(ctx, bindingInterval) && s.isReadable() {
-		}
-	})
 
 	for held == nil {
 		held, _ = h.Await(ctx, s.witnessKey())
@@ -134,9 +125,4 @@ func (s *Store) serveAsWitness(ctx context.Context, h *holder.Holder, held *hold
 	releasing, stopReleasing := context.WithTimeout(context.WithoutCancel(ctx), witnessReleaseTimeout)
 	defer stopReleasing()
 	_ = held.Release(releasing)
-}
-
-// isReadable reports whether the manager's reads of the manifest succeed.
-func (s *Store) isReadable() bool {
-	return s.bound.clock.Monotonic()-time.Duration(s.bound.confirmedAt.Load()) < witnessPatience
 }
