@@ -69,7 +69,7 @@ var ErrLinkReplaced = tenantdb.ErrLinkReplaced
 var ErrUnused = tenantdb.ErrUnused
 
 // LockLink returns an error unless path can become a link to a database, as for [Config.SQLiteLink]. It reserves path for
-// one command on key until unlock is called, and waits for another command until ctx ends.
-func LockLink(ctx context.Context, path, key string) (unlock func(), err error) {
-	return tenantdb.LockLink(ctx, path, key)
+// one command until unlock is called, and waits for another command until ctx ends.
+func LockLink(ctx context.Context, path string) (unlock func(), err error) {
+	return tenantdb.LockLink(ctx, path)
 }

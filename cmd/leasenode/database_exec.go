@@ -50,7 +50,7 @@ The terminal, signals and the exit code are passed on as by "leasenode lock".`,
 		}
 		if *link != "" { // before the tenant is taken from its owner
 			waiting, cancel := a.withTimeoutPlus(ctx, holder.DefaultTTL) // as for a command that has the key
-			unlock, err := proxy.LockLink(waiting, *link, key)
+			unlock, err := proxy.LockLink(waiting, *link)
 			cancel()
 			if err != nil {
 				return err

@@ -358,7 +358,7 @@ func databases() []Mutant {
 		{
 			Name:    "link-taken-from-another-key",
 			Rule:    "a link stays while it leads to the open database of another key",
-			Edits:   []Edit{{File: "proxy/internal/tenantdb/link.go", Old: "cmp.Or(checkLinkIsFree(l.path, held.Key()), held.Check())", New: "held.Check()"}},
+			Edits:   []Edit{{File: "proxy/internal/tenantdb/link.go", Old: "cmp.Or(l.checkFree(), held.Check())", New: "held.Check()"}},
 			Package: "./proxy/internal/tenantdb",
 			Test:    "TestLinkToTheOpenDatabaseOfAnotherKeyStays",
 		},

@@ -47,7 +47,7 @@ func (s *Store) BeginEdit(ctx context.Context, held *holder.Lease) (*Edit, error
 }
 
 func (e *Edit) restore(ctx context.Context) error {
-	dir, err := e.workspace.NewDir(groupOf(e.held.Key()))
+	dir, err := e.workspace.NewDir(e.tenant.store.groupOf(e.held.Key()))
 	if err != nil {
 		return err
 	}

@@ -22,7 +22,7 @@ import (
 // The link may be in a directory that all replicas share. So only the owner of the lease changes it, and nobody removes
 // it. A link that is left over leads nowhere, which also keeps the application from creating a database in its place.
 //
-// That lease excludes nobody who has another key. So a link stays while it leads to the open database of another key,
+// That lease excludes nobody who has another key or cluster. So a link stays while it leads to the open database of another tenant,
 // whose application would otherwise write to this one's.
 
 // The messages of these errors name the remedy, and contain no path.
@@ -52,11 +52,10 @@ func CheckLink(path string) error {
 	return os.Remove(draft)
 }
 
-// LockLink reserves path for one command on key, until unlock is called or the process exits. Two commands with one link
-// would both write to the tenant of the later. It waits for another command until ctx ends, and then returns
-// [ErrLinkInUse], as it does immediately for the leader of another key. It also returns the errors of [CheckLink], and
-// leaves an empty file beside path.
-func LockLink(ctx context.Context, path, key string) (unlock func(), err error) {
+// LockLink reserves path for one command, until unlock is called or the process exits. Two commands with one link would
+// both write to the tenant of the later. It waits for another command until ctx ends, and then returns [ErrLinkInUse]. It
+// also returns the errors of [CheckLink], and leaves an empty file beside path.
+func LockLink(ctx context.Context, path string) (unlock func(), err error) {
 	if err := CheckLink(path); err != nil {
 		return nil, err
 	}
@@ -67,19 +66,7 @@ func LockLink(ctx context.Context, path, key string) (unlock func(), err error) 
 		}
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
-	if err := checkLinkIsFree(path, key); err != nil {
-		return nil, errors.Join(err, lock.Close())
-	}
 	return func() { _ = lock.Close() }, nil
-}
-
-// checkLinkIsFree fails if path leads to the open database of another key.
-func checkLinkIsFree(path, key string) error {
-	target, _ := os.Readlink(path)
-	if group, ok := local.GroupInUse(target); ok && group != groupOf(key) {
-		return fmt.Errorf("%s: %w", path, ErrLinkInUse)
-	}
-	return nil
 }
 
 // draftLink creates a link to target beside path, unless it could not replace that.
@@ -105,10 +92,20 @@ func (l link) create(held *holder.Lease) error {
 		return err
 	}
 	defer os.Remove(draft)
-	if err := cmp.Or(checkLinkIsFree(l.path, held.Key()), held.Check()); err != nil {
+	if err := cmp.Or(l.checkFree(), held.Check()); err != nil {
 		return err
 	}
 	return os.Rename(draft, l.path)
+}
+
+// checkFree fails if the link leads to the open database of another tenant.
+func (l link) checkFree() error {
+	current, _ := os.Readlink(l.path)
+	own, _ := local.GroupInUse(l.target)
+	if group, ok := local.GroupInUse(current); ok && group != own {
+		return fmt.Errorf("%s: %w", l.path, ErrLinkInUse)
+	}
+	return nil
 }
 
 func (l link) verify() error {

@@ -31,17 +31,15 @@ func TestLinkToTheOpenDatabaseOfAnotherKeyStays(t *testing.T) {
 	leader := r.start(acme).write("a")
 	require.NoError(t, leader.Link(path))
 
-	_, err := LockLink(t.Context(), path, other)
-	require.ErrorIs(t, err, ErrLinkInUse)
+	otherCluster := newSerialService(t)
+	otherCluster.patience = s.patience
+	require.ErrorIs(t, otherCluster.replica().start(acme).Link(path), ErrLinkInUse)
 	edit, err := r.config.Store.BeginEdit(t.Context(), r.acquire(other))
 	require.NoError(t, err)
 	defer edit.Close()
 	require.ErrorIs(t, edit.Link(path), ErrLinkInUse)
 	require.NoError(t, leader.VerifyLink())
 
-	unlock, err := LockLink(t.Context(), path, acme)
-	require.NoError(t, err, "the leader will hand its own key over")
-	unlock()
 	leader.stop()
 	require.NoError(t, edit.Link(path))
 	require.ErrorIs(t, r.start(acme).Link(path), ErrLinkInUse)

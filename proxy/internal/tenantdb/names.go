@@ -86,5 +86,8 @@ func (t tenant) epochOf(name string) (epoch catalog.Epoch, ok bool) {
 	return m.Epoch, ok
 }
 
-// groupOf returns the group of a key's local copies; see [local.Dir.RejectSiblings] and [local.GroupInUse].
-func groupOf(key string) string { return fmt.Sprintf("%.16x", sha256.Sum256([]byte(key))) }
+// groupOf returns the group of a key's local copies; see [local.Dir.RejectSiblings] and [local.GroupInUse]. Another
+// cluster can have the same key.
+func (s *Store) groupOf(key string) string {
+	return fmt.Sprintf("%.16x", sha256.Sum256([]byte(s.bound.Store+"/"+key)))
+}
