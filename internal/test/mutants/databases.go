@@ -351,7 +351,7 @@ func databases() []Mutant {
 		{
 			Name:    "unindexed-commit-sought-only-at-the-end",
 			Rule:    "a commit without the index is found if it has overwritten others",
-			Edits:   []Edit{{File: "proxy/internal/tenantdb/internal/local/unindexed.go", Old: "hasSameState && !hasSameStamp {", New: "false {"}},
+			Edits:   []Edit{{File: "proxy/internal/tenantdb/internal/local/unindexed.go", Old: "mayHaveChangedAnywhere || from.salts", New: "(mayHaveChangedAnywhere && false) || from.salts"}},
 			Package: "./proxy/internal/tenantdb/internal/local",
 			Test:    "TestCommitWithoutTheIndexIsNoticedInTheMiddleOfTheWAL",
 		},

@@ -27,13 +27,13 @@ func (s State) position() walPosition {
 // indexedWAL is the WAL as it was last found to follow the rule.
 type indexedWAL struct {
 	state State
-	stamp fileStamp
-	// isSlow says that the check had to read frames, so it is repeated only when the file changes. Otherwise it does
+	stamp fileStamp // without the time of its metadata, which SQLite changes at each open if it runs as root
+	// isSlow says that the check had to read frames beyond the index's end, so it is repeated only when the file changes. Otherwise it does
 	// not rely on the file's time, which can be coarse.
 	isSlow bool
 }
 
-// VerifyIndexed fails if the WAL has a commit that its index lacks. It usually reads at most one frame's header.
+// VerifyIndexed fails if the WAL has a commit that its index lacks. It usually reads the frames since the previous call.
 func (c *Copy) VerifyIndexed() error {
 	c.mu.Lock() // excludes emptyWAL, whose locks isLocked does not see
 	defer c.mu.Unlock()
@@ -45,7 +45,7 @@ func (c *Copy) VerifyIndexed() error {
 	if err != nil {
 		return err
 	}
-	current := indexedWAL{state: state, stamp: stampOf(info)}
+	current := indexedWAL{state: state, stamp: fileStamp{size: info.Size(), modified: info.ModTime().UnixNano()}}
 	hasSameState, hasSameStamp := state == c.indexed.state, current.stamp == c.indexed.stamp
 	isKnown := hasSameState && hasSameStamp
 	if (isKnown && c.indexed.isSlow) || (!isKnown && c.isWrittenSince(state)) {
@@ -53,8 +53,9 @@ func (c *Copy) VerifyIndexed() error {
 	}
 
 	search := commitSearch{pageSource: pageSource{state: state}, size: info.Size()}
-	from := state.position()
-	if hasSameState && !hasSameStamp { // after a rollback, or a write at any place
+	from := c.indexed.state.position()
+	mayHaveChangedAnywhere := hasSameState && !hasSameStamp // as after a rollback
+	if mayHaveChangedAnywhere || from.salts != state.salts() || from.frames > state.WALFrames() {
 		from = walPosition{}
 	}
 	last, err := search.run(c.walPath(), from)
@@ -62,7 +63,7 @@ func (c *Copy) VerifyIndexed() error {
 		return err
 	}
 	if last == state.position() || last.frames+state.WALFrames() == 0 {
-		current.isSlow = search.framesRead > 0
+		current.isSlow = search.reached > state.WALFrames()
 		c.indexed = current
 		return nil
 	}
@@ -85,8 +86,8 @@ func (c *Copy) isWrittenSince(state State) bool {
 // commitSearch follows the checksums of the WAL's frames, as SQLite's recovery does.
 type commitSearch struct {
 	pageSource
-	size       int64 // of the file
-	framesRead int
+	size    int64 // of the file
+	reached int   // the last valid frame
 }
 
 // run returns the last valid commit after a position, or else that position.
@@ -138,7 +139,7 @@ func (s *commitSearch) follow(from walPosition) (last walPosition, err error) {
 		if at.checksum != bigEndianPair(header[16:]) {
 			return last, nil
 		}
-		s.framesRead++
+		s.reached = at.frames
 		if isCommit := binary.BigEndian.Uint32(header[4:]) != 0; isCommit {
 			last = at
 		}

@@ -3,7 +3,9 @@ package local
 import (
 	"database/sql"
 	"fmt"
+	"os"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -59,13 +61,33 @@ func TestCommitWithoutTheIndexIsNoticedInEveryStateOfTheWAL(t *testing.T) {
 
 // The connection does not know of the ordinary commit, and writes over its first frames.
 func TestCommitWithoutTheIndexIsNoticedInTheMiddleOfTheWAL(t *testing.T) {
+	for _, isVerifiedBetween := range []bool{true, false} {
+		t.Run(fmt.Sprint(isVerifiedBetween), func(t *testing.T) {
+			r := newRecording(t)
+			db := r.connectWithoutIndex()
+			require.NoError(t, r.copy.VerifyIndexed())
+			r.exec("INSERT INTO t VALUES (randomblob(200000))")
+			if isVerifiedBetween {
+				require.NoError(t, r.copy.VerifyIndexed())
+			}
+			_, err := db.Exec("INSERT INTO t VALUES ('unindexed')")
+			require.NoError(t, err)
+			r.copy.indexed.stamp.modified-- // the file system's clock may not have ticked
+			require.ErrorIs(t, r.copy.VerifyIndexed(), ErrBypassed)
+		})
+	}
+}
+
+// SQLite sets the WAL's owner at each open if it runs as root. A frame that is corrupt on purpose shows whether it is read.
+func TestChangedMetadataDoesNotMakeTheCopyReadTheWAL(t *testing.T) {
 	r := newRecording(t)
-	db := r.connectWithoutIndex()
-	r.exec("INSERT INTO t VALUES (randomblob(200000))")
 	require.NoError(t, r.copy.VerifyIndexed())
-	_, err := db.Exec("INSERT INTO t VALUES ('unindexed')")
+	info, err := os.Stat(r.copy.walPath())
 	require.NoError(t, err)
-	r.copy.indexed.stamp.modified-- // the file system's clock may not have ticked
+	r.overwrite(r.copy.walPath(), walHeaderBytes+frameHeaderBytes+200, []byte("corrupt"))
+	require.NoError(t, os.Chtimes(r.copy.walPath(), time.Time{}, info.ModTime()))
+	require.NoError(t, r.copy.VerifyIndexed())
+	require.NoError(t, os.Chtimes(r.copy.walPath(), time.Time{}, info.ModTime().Add(time.Minute)))
 	require.ErrorIs(t, r.copy.VerifyIndexed(), ErrBypassed)
 }
 
