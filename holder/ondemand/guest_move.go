@@ -142,7 +142,7 @@ func (g *Guest) hasStayed(ctx context.Context, claim *conversation) bool {
 	defer cancel()
 	declines := g.count(claim.peer, kindEnd, claim.key)
 	echo := rand.Text() // an ordinary echo could be that of the claim
-	g.group.Send(group.Message{Peer: claim.peer, Kind: kindPreparing, Key: claim.key})
+	g.group.Send(group.Message{Peer: claim.peer, Kind: kindPreparing, Key: claim.key, Urgent: true})
 	defer claim.end()
 	g.group.Send(group.Message{Peer: claim.peer, Kind: kindClaim, Key: echo})
 	for g.count(claim.peer, kindEnd, echo) == 0 {

@@ -16,6 +16,7 @@ const (
 	// already has that many keys declines. If it is Urgent, the peer claims it immediately.
 	kindOffer = "offer"
 	// kindPreparing accepts an offer, but asks the owner to keep serving until the claim. The sender repeats it.
+	// A guest sends it to learn whether a key is serving: to the target of a move, or as Urgent to its origin.
 	kindPreparing = "preparing"
 	// kindClaim accepts an offer: the sender is now waiting for the key at the cluster.
 	kindClaim = "claim"
@@ -55,6 +56,9 @@ func (p *placer[T]) receive(m group.Message) {
 	case kindAssign:
 		accepted = p.adopter.receiveAssignmentLocked(m)
 	case kindPreparing:
+		if a := p.replica.keys.byKey[m.Key]; a != nil && from.Guest && !m.Urgent {
+			a.pinned = true // the target of a move may have had the key already
+		}
 		accepted = p.receivePreparingLocked(m.Key, from)
 	case kindClaim:
 		accepted = p.receiveClaimLocked(m.Key, from)

@@ -67,9 +67,6 @@ func (p *placer[T]) assignLocked(key string, fitsHere bool) (ended <-chan struct
 
 // receivePreparingLocked keeps an offer open for another offerTimeout, and reports whether the peer should continue.
 func (p *placer[T]) receivePreparingLocked(key string, from *peer) (accepted bool) {
-	if a := p.replica.keys.byKey[key]; a != nil && from.Guest {
-		a.pinned = true // a guest sends this only to the target of a move, which may have had the key already
-	}
 	o := p.ensureOfferLocked(key, from)
 	if o == nil {
 		// If the key has left, the peer learns that from the wait queue. A kindEnd could overtake its grant.
