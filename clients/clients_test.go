@@ -49,7 +49,7 @@ func groupCommand(t *testing.T, path string, args ...string) *exec.Cmd {
 
 func TestTypeScript(t *testing.T) {
 	t.Parallel()
-	const simulated = "{addresses,budget,cancel,deadlines,model,retries,session,tenant}" // these use no real clock
+	const simulated = "{addresses,budget,cancel,connections,deadlines,model,retries,session,tenant}" // these use no real clock
 	timeout := fmt.Sprint("--test-timeout=", polltest.Limit().Milliseconds())
 	files := "typescript/test/" + testsize.Pick("*", simulated) + ".test.js"
 	args := []string{"--test", "--test-concurrency=1", timeout, "--test-reporter=spec", files}
