@@ -11,7 +11,7 @@ func TestProfilesAreServedOnlyOnTheirOwnPort(t *testing.T) {
 	simulate(t, func(s *service) {
 		s.logsInfo = true
 		r := s.start()
-		assert.Regexp(s, `serving profiles.*r1:83/debug/pprof/`, r.log.String())
+		assert.Regexp(s, `serving profiles" url=http://.*/debug/pprof/`, r.log.String())
 		for _, c := range []struct{ port, host, profile, want string }{
 			{":83", "localhost:8081", "goroutine?debug=1", "200 "},
 			{":83", "127.0.0.1:8081", "heap?debug=1", "200 "},
