@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"sync/atomic"
 	"time"
+
+	"github.com/leasenode/leasenode/proxy/internal/app"
 )
 
 // The proxy that a client has asked writes the request's only line in the access log. If it forwards the request, it
@@ -82,7 +84,7 @@ func (a *access) addRead(waited time.Duration) {
 // isMostlyIdle reports whether response may be a stream, whose pauses say nothing about the speed of the application. A
 // gRPC server normally sends its header with the first message.
 func isMostlyIdle(response *http.Response) bool {
-	return response.StatusCode == http.StatusSwitchingProtocols || isEventStream(response.Header) || isGRPC(response.Header)
+	return response.StatusCode == http.StatusSwitchingProtocols || isEventStream(response.Header) || app.IsGRPC(response.Header)
 }
 
 // logAccess writes the line of a client's request that has ended. It omits the path, the query and the headers, because

@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/golang-lru/v2/simplelru"
 
+	"github.com/leasenode/leasenode/proxy/internal/app"
 	"github.com/leasenode/leasenode/proxy/internal/core"
 	"github.com/leasenode/leasenode/proxy/internal/pace"
 )
@@ -135,7 +136,7 @@ func (a *admission) accountOf(key string) (_ *account, known bool) {
 func (a *admission) enterAs(req *request, place core.Place, flow *pace.Flow, cost pace.Cost) error {
 	place.Connection = &req.conn.places
 	place.Bytes = requestBytes + int64(req.headerBytes) + a.uploadWindow(req)
-	if isGRPC(req.in.Header) {
+	if app.IsGRPC(req.in.Header) {
 		place.Bytes += a.window // for the response
 	}
 	if !req.isStreamed() {

@@ -231,7 +231,7 @@ func (c *caller) send(ctx context.Context, route *ondemand.Route[tenant]) (statu
 	// Nobody has to repeat this request, so one that crashes the application would reach all replicas in turn.
 	c.instance.starting.Store(t, nil)
 	defer c.instance.starting.Delete(t)
-	status, err = t.server.app.send(ctx, t.server.upstream, t.eventRequest("alarm", c.Alarm))
+	status, err = t.server.Notify(ctx, c.Alarm, t.eventHeader("alarm"))
 	switch {
 	case errors.Is(err, httponce.ErrMaybeExecuted):
 		t.cuts.noteAny(c.now())

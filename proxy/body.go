@@ -7,10 +7,10 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"strings"
 	"time"
 
 	"github.com/leasenode/leasenode/internal/base/httponce"
+	"github.com/leasenode/leasenode/proxy/internal/app"
 )
 
 // A request's body can lack a length: it is chunked, or comes in HTTP/2. WSGI cannot express that, so Django and uWSGI
@@ -30,41 +30,8 @@ const gatherTime = 20 * time.Millisecond
 // recheckInterval is how soon a waiting body notices that its server has turned out to stream bodies.
 const recheckInterval = 250 * time.Millisecond
 
-// bodySupport is what a server's responses show about bodies without a length.
-type bodySupport int32
-
-const (
-	streamsBodies bodySupport = iota
-	needsLength
-	// mayNeedLength is for a server that sends no Date, which is the only mark of uWSGI. A few that can stream omit
-	// it too, but unlike uWSGI they pass the tests for the reuse of connections.
-	mayNeedLength
-)
-
-// bodySupportOf judges a server by its response to a health check.
-func bodySupportOf(response *http.Response) bodySupport {
-	server := strings.ToLower(response.Header.Get("Server"))
-	switch {
-	case !response.ProtoAtLeast(1, 1): // it has no chunks; see RFC 9112, section 6.1
-		return needsLength
-	case strings.HasPrefix(server, "gunicorn"), strings.Contains(server, "wsgi"):
-		return needsLength
-	case response.Header["Date"] == nil:
-		return mayNeedLength
-	default:
-		return streamsBodies
-	}
-}
-
-// serverNeedsLength reports whether the application may lose a body without a length.
-func (e *exchange) serverNeedsLength() bool {
-	s := e.server()
-	support := bodySupport(s.app.bodySupport.Load())
-	return support == needsLength || (support == mayNeedLength && !s.upstream.reuses.Load())
-}
-
 // lacksLength reports whether the proxy tries to find the length of the request's body. gRPC needs none.
-func (req *request) lacksLength() bool { return req.in.ContentLength < 0 && !isGRPC(req.in.Header) }
+func (req *request) lacksLength() bool { return req.in.ContentLength < 0 && !app.IsGRPC(req.in.Header) }
 
 // gatherBody replaces the body of r, which lacks a length, with one that has a length or can do without.
 func (e *exchange) gatherBody(r *http.Request) error {
@@ -76,7 +43,7 @@ func (e *exchange) gatherBody(r *http.Request) error {
 		case <-e.ctx.Done():
 			return context.Cause(e.ctx)
 		case <-ticker.C:
-			if !e.serverNeedsLength() {
+			if !e.server().NeedsLength() {
 				r.Body = &httponce.Body{Source: io.MultiReader(e.spool.reader(), source)}
 				return nil
 			}
@@ -86,7 +53,7 @@ func (e *exchange) gatherBody(r *http.Request) error {
 			if err != nil && !errors.Is(err, io.EOF) {
 				return fmt.Errorf("%w: %w", errBadBody, err)
 			}
-			if !e.spool.fitsInMemory(data) && !e.serverNeedsLength() {
+			if !e.spool.fitsInMemory(data) && !e.server().NeedsLength() {
 				r.Body = &httponce.Body{Source: io.MultiReader(e.spool.reader(), bytes.NewReader(data), source)}
 				return nil
 			}

@@ -5,13 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"net/http"
 	"time"
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/internal/base/httponce"
+	"github.com/leasenode/leasenode/proxy/internal/app"
 	"github.com/leasenode/leasenode/proxy/internal/health"
 )
 
@@ -43,7 +43,7 @@ func (inst *instance) callStart(ctx context.Context, l *holder.Lease, t *tenant)
 	// If the application crashes now, the keys in this set go into quarantine: no replica serves them for a while.
 	inst.starting.Store(t, nil)
 	defer inst.starting.Delete(t)
-	err := inst.sendCallback("start", t, inst.server.upstream)
+	err := inst.sendCallback("start", t, inst.server)
 	if errors.Is(err, httponce.ErrMaybeExecuted) {
 		// The connection broke. The application may have started the key, or crashed on it.
 		inst.callStop(t)
@@ -77,7 +77,7 @@ func (inst *instance) callStop(t *tenant) {
 	backoff := minStopBackoff
 	giveUpAt := inst.now() + inst.TTL - inst.margin()
 	for !inst.ended() {
-		err := inst.attemptStop(t, inst.server.upstream) // reaches only the process that has started the key
+		err := inst.attemptStop(t, inst.server) // reaches only the process that has started the key
 		if err == nil {
 			return
 		}
@@ -102,8 +102,8 @@ func (inst *instance) callStop(t *tenant) {
 // the old process still uses the key. That is safe, because the key is abandoned, so no release follows.
 func (inst *instance) callStopAfterEnd(t *tenant, backoff time.Duration) {
 	// Before each attempt, wait until the application is healthy again. Give up if it is gone.
-	for inst.server.app.vitals.awaitHealthy(inst.server.app.present) {
-		if err := inst.attemptStop(t, inst.server.app.upstream); err == nil {
+	for run := inst.server.Run(); run.AwaitHealthy(run.Present()); {
+		if err := inst.attemptStop(t, run.AnyServer()); err == nil {
 			return
 		}
 		retired := inst.awaitRetry(backoff)
@@ -115,11 +115,11 @@ func (inst *instance) callStopAfterEnd(t *tenant, backoff time.Duration) {
 }
 
 // attemptStop sends one stop callback. It returns nil if that succeeds, or if the application is gone.
-func (inst *instance) attemptStop(t *tenant, via *upstream) error {
+func (inst *instance) attemptStop(t *tenant, via *app.Server) error {
 	inst.stopSlots.acquire()
 	err := inst.sendCallback("stop", t, via)
 	inst.stopSlots.release()
-	if err == nil || inst.server.app.isGone() {
+	if err == nil || via.Run().Present().Err() != nil {
 		return nil
 	}
 	inst.Log.Warn("key is not released until its stop callback succeeds", "key", inst.leaseKey(t.key), "error", err)
@@ -130,35 +130,29 @@ func (inst *instance) attemptStop(t *tenant, via *upstream) error {
 func (inst *instance) awaitRetry(backoff time.Duration) (retired bool) {
 	select {
 	case <-time.After(backoff):
-	case <-inst.server.app.present.Done():
+	case <-inst.server.Run().Present().Done():
 	case <-inst.retirement.done:
 		return true
 	}
 	return false
 }
 
-// eventRequest builds a callback or the request for an alarm.
-func (t *tenant) eventRequest(event, path string) *http.Request {
-	app := t.server.app
-	r := app.newRequest(http.MethodPost, path)
-	if app.protocol() == speaksGRPC {
-		r = app.grpcRequest(path)
-	}
-	maps.Copy(r.Header, t.header)
-	r.Header.Set(eventHeader, event)
-	return r
+// eventHeader returns the header of a callback, or of the request for an alarm.
+func (t *tenant) eventHeader(event string) http.Header {
+	header := t.header.Clone()
+	header.Set(eventHeader, event)
+	return header
 }
 
 // sendCallback sends one callback for the event "start" or "stop". It returns nil for a 2xx response.
-func (inst *instance) sendCallback(event string, t *tenant, via *upstream) error {
-	r := t.eventRequest(event, inst.Callback)
+func (inst *instance) sendCallback(event string, t *tenant, via *app.Server) error {
 	slow := time.AfterFunc(slowCallback, func() {
 		inst.Log.Warn("key is unavailable until its callback responds", "key", inst.leaseKey(t.key), "event", event)
 	})
 	defer slow.Stop()
 
 	began := inst.now()
-	status, err := inst.server.app.send(inst.server.app.present, via, r)
+	status, err := via.Notify(via.Run().Present(), inst.Callback, t.eventHeader(event))
 	if duration := inst.now() - began; duration >= slowCallback {
 		inst.Log.Warn("slow callback has ended",
 			"key", inst.leaseKey(t.key), "event", event, "duration", duration.Round(time.Millisecond))

@@ -8,6 +8,7 @@ import (
 
 	"github.com/leasenode/leasenode/internal/base/httponce"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/app"
 	"github.com/leasenode/leasenode/proxy/internal/keys"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
@@ -50,7 +51,7 @@ var failureRules = []failureRule{
 	{"database_unavailable", lacksSpace, unavailable(tenantdb.HintDiskFull)},
 	{"database_unavailable", is(errNoDatabase), unavailable(errNoDatabase.Error() + seeLog)},
 	{"start_failed", is(errStartFailed), describeStart},
-	{"starting", hasType[startError], describeStart},
+	{"starting", hasType[app.StartError], describeStart},
 	{"quarantined", is(errQuarantined), unavailable(errQuarantined.Error())},
 	{"no_owner", is(errOtherKeys), unavailable(errOtherKeys.Error())},
 	{"overloaded", is(errSpoolsFull), unavailable(errSpoolsFull.Error())},
@@ -98,8 +99,8 @@ func unavailable(message string) describeFunc {
 }
 
 func describeStart(err error) failure {
-	start, _ := errors.AsType[startError](err)
-	return unavailable(cmp.Or(start.hint, errStartFailed.Error()))(err)
+	start, _ := errors.AsType[app.StartError](err)
+	return unavailable(cmp.Or(start.Hint, errStartFailed.Error()))(err)
 }
 
 func describeNotPlaced(err error) failure {

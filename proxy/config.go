@@ -24,6 +24,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
 	"github.com/leasenode/leasenode/internal/protocol"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/app"
 	"github.com/leasenode/leasenode/proxy/internal/core"
 	"github.com/leasenode/leasenode/proxy/internal/health"
 	"github.com/leasenode/leasenode/proxy/internal/keys"
@@ -134,8 +135,8 @@ type Config struct {
 func DefaultConfig() Config {
 	return Config{
 		TTL: protocol.ProxyTTL,
-		// HAProxy notices a failing readiness check within 6 s. The delay cannot be much longer, because Kubernetes
-		// allows a shutdown 30 s, which must also cover the drain (15 s) and the exit of the application.
+		// HAProxy notices a failing readiness check within 6 s. The delay cannot be much longer, because the
+		// service manager's limit on a shutdown must also cover the drain and the exit of the application.
 		ShutdownDelay: 7 * time.Second,
 		DrainTimeout:  ondemand.DefaultDrainTimeout,
 		GracePeriod:   2 * time.Second,
@@ -152,27 +153,10 @@ func DefaultConfig() Config {
 }
 
 // Process describes a run of [Config.Command].
-type Process struct {
-	// Port is where the application must listen.
-	Port string
-	// Terminate is canceled when the application must get SIGTERM.
-	Terminate context.Context
-	// Kill is canceled when the application must be killed.
-	Kill context.Context
-	// LeaderOnly means that the run is for one grant of the key. Otherwise it begins with the proxy.
-	LeaderOnly bool
-	Grant
-}
+type Process = app.Process
 
-// Grant is what a run of the command gets with the key. It is zero without [Process.LeaderOnly].
-type Grant struct {
-	// Lease is the permission to run. The command must be stopped before it expires, even if this process is paused.
-	Lease *holder.Lease
-	// Margin is how long before its expiry the lease is fenced.
-	Margin time.Duration
-	// Database is the path of the key's SQLite file, or empty without [Config.SQLite].
-	Database string
-}
+// Grant is what a run of the command gets with the key.
+type Grant = app.Grant
 
 // system is a proxy's access to the network, to processes and to clocks. Simulations replace it.
 type system struct {
@@ -215,14 +199,14 @@ func newSystem() *system {
 		listen:             net.Listen,
 		profilesAddr:       "127.0.0.1:0",
 		checkBind:          checkBind,
-		dial:               dialTCP,
+		dial:               app.Dial,
 		descriptors:        connlimit.Descriptors(),
 		memory:             memoryLimit(),
 		processors:         runtime.GOMAXPROCS(0),
 		openScheduler:      func() (scheduler, error) { return pace.OpenRuntime() },
 		decideHealth:       health.Decide,
-		findServer:         findServer,
-		findOtherDatabases: findOtherDatabases,
+		findServer:         app.FindServer,
+		findOtherDatabases: app.OtherDatabases,
 		openStore:          tenantdb.OpenStore,
 		leaseClock:         holder.NewClock(),
 		clock:              lease.NewSystemClock(),

@@ -28,8 +28,7 @@
 //
 // # Files
 //
-// The decisions are in internal/core, which has no locks, clocks or I/O. Start with [Run], and then
-// look for the subject:
+// Start with [Run], and then look for the subject:
 //
 //	route.go        where each request enters, and how it finds the owner
 //	admission.go    how requests share the proxy, and which are shed
@@ -43,7 +42,6 @@
 //	internal/keys   where a request has its key
 //	headers.go      what the application is told, and what it must not see
 //	database.go     when the store is opened and closed
-//	upstream.go     when connections to the application are reused
 //	grpc.go         what differs for gRPC
 //	errors.go       the proxy's own responses
 //	clients.go      clients that are too slow
@@ -51,11 +49,9 @@
 //	callbacks.go    telling the application that a key starts or stops
 //	alarms.go       --alarm; internal/alarm decides
 //	quarantine.go   keys whose start crashes the application
-//	health_check.go the application's health checks, and hangs
 //	health.go       whether the replica can serve; internal/health decides
-//	abandoned.go    signs of life from requests whose clients have left
-//	application.go  a run
-//	server.go       its server, and the proof that it has exited
+//	internal/app    a run, its server, its health checks, and the connections to it
+//	mode.go         one run for all keys
 //	leader.go       a run for each grant
 //	instance.go     an instance, and what happens to its leases when it ends
 //	shutdown.go     the shutdown sequence

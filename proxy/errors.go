@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/leasenode/leasenode/holder/ondemand"
+	"github.com/leasenode/leasenode/proxy/internal/app"
 )
 
 // This file has the responses that the proxy sends when it cannot deliver one from the application. [classify] maps
@@ -38,19 +39,6 @@ type notPlacedError struct {
 const notPlacedMessage = "the replica cannot own the key that the response names: "
 
 func (e notPlacedError) Error() string { return notPlacedMessage + e.cause.Error() }
-
-// startError says what a start of the application is waiting for, or why it has failed.
-type startError struct {
-	hint  string // also says what to do; clients see it, so it has no addresses or paths
-	cause error  // may be nil
-}
-
-func (e startError) Error() string {
-	if e.cause == nil {
-		return e.hint
-	}
-	return e.hint + ": " + e.cause.Error()
-}
 
 // refusedError means that the application has responded to a start callback with a 4xx status.
 type refusedError struct{ status int }
@@ -90,8 +78,8 @@ func (f failure) text() string {
 func (p *proxy) respond(req *request, err error) {
 	f := classify(err)
 	p.record(req, f, err)
-	if isGRPC(req.in.Header) {
-		req.Header().Set("Content-Type", grpcContentType)
+	if app.IsGRPC(req.in.Header) {
+		req.Header().Set("Content-Type", "application/grpc")
 		req.Header().Set("Content-Length", "0")
 		maps.Copy(req.Header(), grpcStatus(f))
 		req.WriteHeader(http.StatusOK) // gRPC reports errors in its own headers

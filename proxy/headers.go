@@ -9,6 +9,7 @@ import (
 	"unicode"
 
 	"github.com/leasenode/leasenode/holder"
+	"github.com/leasenode/leasenode/proxy/internal/app"
 )
 
 // The headers that the proxy adds. The application can trust them, because the proxy removes every header that
@@ -63,7 +64,7 @@ func isUpgrade(r *http.Request) bool { return r.Header.Get("Upgrade") != "" }
 // possible, but removes the headers with which a client could mislead the application.
 func (e *exchange) rewrite(r *httputil.ProxyRequest) {
 	r.Out.URL.Scheme = "http"
-	r.Out.URL.Host = e.server().app.address
+	r.Out.URL.Host = e.server().Run().Address()
 	h := r.Out.Header
 	for name := range h {
 		if isReserved(name) || e.couldBeMisread(name, h) {
@@ -88,7 +89,7 @@ func (e *exchange) rewrite(r *httputil.ProxyRequest) {
 // read Leasenode_Key as Leasenode-Key, for example, and can take SCRIPT_NAME for their own variable. Like nginx, the
 // proxy drops such headers. It keeps them in a gRPC request, and if --key names them.
 func (e *exchange) couldBeMisread(name string, h http.Header) bool {
-	return !isPlainName(name) && !isGRPC(h) && !e.instance.rules.ReadsHeader(name)
+	return !isPlainName(name) && !app.IsGRPC(h) && !e.instance.rules.ReadsHeader(name)
 }
 
 func isReserved(name string) bool {

@@ -1,50 +1,26 @@
 package proxy
 
 import (
-	"context"
 	"io"
-	"log/slog"
 	"net"
 	"net/http"
-	"net/http/httptest"
-	"syscall"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
-	"github.com/leasenode/leasenode/internal/base/connlimit"
 	"github.com/leasenode/leasenode/internal/base/tlsfiles"
-	"github.com/leasenode/leasenode/internal/test/polltest"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
+	"github.com/leasenode/leasenode/proxy/internal/app"
 )
 
 // The proxy has two clocks, and the cheaper one stops during a suspend. TestClockIsBootTime, in package holder, shows
 // that the holder's does not.
 func TestLeaseClockCountsSuspend(t *testing.T) {
 	require.IsType(t, holder.NewClock(), newSystem().leaseClock)
-}
-
-// The proxy gives up on a request, and the application responds only afterward. That response must still count as
-// proof that the application has not hung.
-func TestResponseToAnAbandonedRequestIsASignOfLife(t *testing.T) {
-	ctx, leave := context.WithCancel(t.Context())
-	defer leave()
-	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		leave()
-		<-r.Context().Done() // the application learns that the client has left
-	}))
-	defer server.Close()
-	p := &proxy{Config: &Config{HangTimeout: time.Hour, system: newSystem()}, limits: connlimit.Proxy{Abandoned: 1}}
-	app := p.newApplication(server.Listener.Addr().String())
-	_, err := app.send(ctx, app.upstream, app.newRequest(http.MethodGet, "/"))
-	require.ErrorIs(t, err, context.Canceled)
-	polltest.Eventually(t, polltest.Limit(), "the response is noticed", app.vitals.responded.Load)
-	app.awaitAbandoned()
 }
 
 // The proxy chooses the application's port above those that Linux assigns automatically, so that another process is
@@ -97,52 +73,10 @@ func TestRunDoesNotAvoidThePortOfAServerThatMayHaveSurvived(t *testing.T) {
 	survivor, err := p.listenUpstream("")
 	require.NoError(t, err)
 	defer survivor.Close()
-	p.app.Store(p.newApplication(survivor.Addr().String()))
+	notStarted := app.Config{Clock: p.system.clock, Go: func(func()) {}}
+	p.app.Store(app.Start(notStarted, survivor.Addr().String(), Grant{}))
 	_, err = p.startApplication(Grant{})
 	require.ErrorContains(t, err, "must be free")
-}
-
-// applicationThatDials returns a run whose connections all have the result err.
-func applicationThatDials(err error) *application {
-	system := newSystem()
-	system.dial = func(context.Context, string, string) (net.Conn, error) {
-		conn, _ := net.Pipe()
-		return conn, err
-	}
-	c := &Config{HangTimeout: time.Hour, Log: slog.New(slog.DiscardHandler), system: system}
-	return (&proxy{Config: c}).newApplication("app:80")
-}
-
-// The keys are released after a confirmed exit, so that takes both proofs: no process, and a closed port.
-func TestExitIsConfirmedOnlyWithProof(t *testing.T) {
-	gone := &appServer{haveExited: func() bool { return true }}
-	for name, test := range map[string]struct {
-		server  *appServer
-		dialErr error
-		exited  bool
-	}{
-		"gone":                  {gone, syscall.ECONNREFUSED, true},
-		"never healthy":         {nil, syscall.ECONNREFUSED, true},
-		"still saving":          {&appServer{haveExited: func() bool { return false }}, syscall.ECONNREFUSED, false},
-		"outside the command":   {&appServer{}, syscall.ECONNREFUSED, false},
-		"port is open":          {gone, nil, false},
-		"port is open, unknown": {nil, nil, false},
-		"port is silent":        {gone, context.DeadlineExceeded, false},
-	} {
-		a := applicationThatDials(test.dialErr)
-		a.server.Store(test.server)
-		a.confirmExit()
-		require.Equal(t, test.exited, a.exited.Load(), name)
-	}
-}
-
-// Whatever listens after a server has ended does not have that server's keys.
-func TestServerThatHasEndedGetsNoConnection(t *testing.T) {
-	s := &appServer{app: applicationThatDials(nil)}
-	s.alive, s.end = context.WithCancelCause(t.Context())
-	s.end(errHung)
-	_, err := s.dial(t.Context(), "tcp", "app:80")
-	require.ErrorIs(t, err, errHung)
 }
 
 // An exchange depends on the key of its request, and on one that its response creates. Here one of them may no longer

@@ -104,10 +104,10 @@ func (b appBody) Read(p []byte) (int, error) {
 	n, err := b.appResponse.Body.Read(p)
 	b.request.access.addRead(b.instance.now() - began)
 	if n > 0 {
-		b.server().app.vitals.noteResponse()
+		b.sentVia.NoteResponse()
 	}
-	if errors.Is(err, io.EOF) && isUnframed(b.appResponse) {
-		err = cmp.Or(b.sentVia.checkSurvival(b.ctx, b.server().app.address), err)
+	if errors.Is(err, io.EOF) {
+		err = cmp.Or(b.sentVia.CheckEnd(b.ctx, b.appResponse), err)
 	}
 	if errors.Is(err, io.EOF) && !b.upgraded() {
 		b.pending.Store(false)

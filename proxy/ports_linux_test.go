@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"net"
-	"net/netip"
 	"syscall"
 	"testing"
 
@@ -45,8 +44,4 @@ func TestPortOfTheCommandIsRandom(t *testing.T) {
 		chosen[address] = true
 	}
 	require.Greater(t, len(chosen), 5)
-}
-
-func TestApplicationAtANetworkAddressIsExposed(t *testing.T) {
-	require.True(t, listensOutsideLoopback(netip.MustParseAddrPort("192.0.2.1:3000")))
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/base/connlimit"
+	"github.com/leasenode/leasenode/proxy/internal/app"
 	"github.com/leasenode/leasenode/proxy/internal/core"
 	"github.com/leasenode/leasenode/proxy/internal/pace"
 )
@@ -83,7 +84,7 @@ func (req *request) isStreamed() bool {
 func (req *request) prepareBody() error {
 	r := req.in
 	canStream := r.ProtoMajor == 2 || req.fromPeer // proxies forward gRPC to each other in HTTP/1.1
-	req.body.mayIdle = canStream && r.ContentLength < 0 && isGRPC(r.Header)
+	req.body.mayIdle = canStream && r.ContentLength < 0 && app.IsGRPC(r.Header)
 	if r.ContentLength == 0 || req.isStreamed() {
 		return nil
 	}

@@ -1,16 +1,19 @@
 package mutants
 
-import "slices"
+import (
+	"cmp"
+	"slices"
+)
 
 // owners are mutants of the code that acts under a lease.
 func owners() []Mutant {
 	return slices.Concat(clientMutants(), runMutants(), replicaMutants(), lockMutants(), gateMutants(), releaseMutants())
 }
 
-// inPackage sets the package of each mutant's test.
+// inPackage sets the package of each mutant's test, unless it names one.
 func inPackage(pkg string, mutants []Mutant) []Mutant {
 	for i := range mutants {
-		mutants[i].Package = pkg
+		mutants[i].Package = cmp.Or(mutants[i].Package, pkg)
 	}
 	return mutants
 }
@@ -332,43 +335,48 @@ func releaseMutants() []Mutant {
 			Name: "proxy-trusts-closed-port",
 			Rule: "a closed port does not prove that an unknown server has exited",
 			Edits: []Edit{{
-				File: "proxy/server.go",
+				File: "proxy/internal/app/server.go",
 				Old:  "if s != nil && s.haveExited == nil {\n",
-				New:  "if s != nil && s.haveExited == nil {\n\t\ta.exited.Store(a.refusesConnections())\n",
+				New:  "if s != nil && s.haveExited == nil {\n\t\tif a.refusesConnections() {\nreturn true\n}\n",
 			}},
-			Test: "TestExitIsConfirmedOnlyWithProof",
+			Package: "./proxy/internal/app",
+			Test:    "TestExitIsConfirmedOnlyWithProof",
 		},
 		{
-			Name:  "proxy-ignores-running-server",
-			Rule:  "a closed port does not prove that a known server has exited",
-			Edits: []Edit{{File: "proxy/server.go", Old: "(s == nil || s.haveExited()) && a.ref", New: "a.ref"}},
-			Test:  "TestExitIsConfirmedOnlyWithProof",
+			Name:    "proxy-ignores-running-server",
+			Rule:    "a closed port does not prove that a known server has exited",
+			Edits:   []Edit{{File: "proxy/internal/app/server.go", Old: "(s == nil || s.haveExited()) && a.ref", New: "a.ref"}},
+			Package: "./proxy/internal/app",
+			Test:    "TestExitIsConfirmedOnlyWithProof",
 		},
 		{
-			Name:  "proxy-ignores-open-port",
-			Rule:  "an exit is confirmed only if the port is closed",
-			Edits: []Edit{{File: "proxy/server.go", Old: " && a.refusesConnections() {", New: " {"}},
-			Test:  "TestExitIsConfirmedOnlyWithProof",
+			Name:    "proxy-ignores-open-port",
+			Rule:    "an exit is confirmed only if the port is closed",
+			Edits:   []Edit{{File: "proxy/internal/app/server.go", Old: " && a.refusesConnections()\n", New: "\n"}},
+			Package: "./proxy/internal/app",
+			Test:    "TestExitIsConfirmedOnlyWithProof",
 		},
 		{
 			Name: "proxy-trusts-silent-port",
 			Rule: "only a refused connection shows that a port is closed",
 			Edits: []Edit{{
-				File: "proxy/server.go",
+				File: "proxy/internal/app/server.go",
 				Old:  "return errors.Is(err, syscall.ECONNREFUSED)",
 				New:  "return err != nil",
 			}},
-			Test: "TestExitIsConfirmedOnlyWithProof",
+			Package: "./proxy/internal/app",
+			Test:    "TestExitIsConfirmedOnlyWithProof",
 		},
 		{
 			Name: "proxy-dials-ended-server",
 			Rule: "a server that has ended gets no connection",
 			Edits: []Edit{{
-				File: "proxy/server.go",
+				File: "proxy/internal/app/server.go",
 				Old:  "context.Cause(s.alive); cause != nil",
 				New:  "context.Cause(s.alive); false",
 			}},
-			Test: "TestServerThatHasEndedGetsNoConnection",
+			Package: "./proxy/internal/app",
+			Test:    "TestServerThatHasEndedGetsNoConnection",
 		},
 		{
 			Name: "proxy-releases-unkilled-start",

@@ -1,4 +1,4 @@
-package proxy
+package app
 
 import (
 	"context"
@@ -20,10 +20,10 @@ var (
 // maxExposureChecks allows for an application that has closed its port just after a health check, to restart.
 const maxExposureChecks = 3
 
-// rejectExposure returns an error if the application would get databases or callbacks, and may be exposed against the
-// user's wishes. Call it after a health check.
-func (a *application) rejectExposure(ctx context.Context) error {
-	if a.AllowExposedUpstream || (a.SQLite == "" && a.Callback == "") {
+// rejectExposure returns an error if the application may be exposed, and must not be.
+// Call it after a health check.
+func (a *Run) rejectExposure(ctx context.Context) error {
+	if !a.config.RejectsExposure {
 		return nil
 	}
 	for checks := 1; ; checks++ {
@@ -39,16 +39,16 @@ func (a *application) rejectExposure(ctx context.Context) error {
 			return fmt.Errorf("%w: let the proxy use netlink or read /proc/self/net/tcp or, "+
 				"if nobody else can reach the application's port, add --allow-exposed-upstream", err)
 		}
-		if !a.vitals.awaitHealthy(ctx) {
+		if !a.AwaitHealthy(ctx) {
 			return context.Cause(ctx)
 		}
 	}
 }
 
 // isExposed reports whether the application is known to be exposed, against the user's wishes. Call it after a health check.
-func (a *application) isExposed() bool {
+func (a *Run) isExposed() bool {
 	reached := a.reachedAt.Load()
-	return !a.AllowExposedUpstream && reached != nil && listensOutsideLoopback(reached.AddrPort())
+	return a.config.WarnsOfExposure && reached != nil && listensOutsideLoopback(reached.AddrPort())
 }
 
 func listensOutsideLoopback(address netip.AddrPort) bool {

@@ -1,4 +1,4 @@
-package proxy
+package app
 
 import (
 	"fmt"
@@ -13,11 +13,11 @@ import (
 
 const sqliteHeader = "SQLite format 3\x00"
 
-// findOtherDatabases returns the SQLite files that the descendants of this process have open for writing.
+// OtherDatabases returns the SQLite files that the descendants of this process have open for writing.
 //
 // It skips every file that this process has open, by whatever name. That includes the local copies, whose POSIX locks
 // it would drop by closing another descriptor.
-func findOtherDatabases() (paths []string) {
+func OtherDatabases() (paths []string) {
 	system, err := procfs.NewDefaultFS()
 	if err != nil {
 		return nil

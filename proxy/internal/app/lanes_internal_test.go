@@ -1,4 +1,4 @@
-package proxy
+package app
 
 import (
 	"fmt"
@@ -8,7 +8,7 @@ import (
 )
 
 func TestLanesAreLimitedAndSharedEvenly(t *testing.T) {
-	ls := newLanes(nil, minWindow)
+	ls := newLanes(nil, 64<<10)
 	keys := map[*lane]int{}
 	for i := range 3 * maxLanes {
 		keys[ls.enter(fmt.Sprint(i))]++

@@ -1,4 +1,4 @@
-package proxy
+package app
 
 import (
 	"os"
@@ -37,7 +37,7 @@ func TestOtherDatabasesAreFoundWithoutDroppingALock(t *testing.T) {
 	lock := unix.Flock_t{Type: unix.F_WRLCK}
 	require.NoError(t, unix.FcntlFlock(own.Fd(), unix.F_SETLK, &lock))
 
-	require.Equal(t, []string{filepath.Join(dir, "other")}, findOtherDatabases())
+	require.Equal(t, []string{filepath.Join(dir, "other")}, OtherDatabases())
 	require.NoError(t, unix.FcntlFlock(own.Fd(), unix.F_OFD_GETLK, &lock))
 	require.EqualValues(t, unix.F_WRLCK, lock.Type)
 }

@@ -1,4 +1,4 @@
-package proxy
+package app
 
 import (
 	"context"
@@ -27,12 +27,12 @@ func newCheckedServer(t *testing.T) *checkedServer {
 	s := &checkedServer{Listener: listener, sources: map[uint64]bool{}}
 	s.upstream = newUpstream(func(ctx context.Context, network, address string) (net.Conn, error) {
 		// A dial on loopback times out only if this process stalls, and the check then has no result.
-		conn, err := newSystem().dial(context.WithoutCancel(ctx), network, address)
+		conn, err := Dial(context.WithoutCancel(ctx), network, address)
 		if err == nil {
 			s.sources[uint64(conn.LocalAddr().(*net.TCPAddr).Port)] = true
 		}
 		return conn, err
-	}, minWindow)
+	}, 64<<10)
 	return s
 }
 

@@ -1,4 +1,4 @@
-package proxy
+package app
 
 import (
 	"errors"
@@ -11,12 +11,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// findServer looks for the descendants of this process that listen on a port, and returns a function that reports
+// FindServer looks for the descendants of this process that listen on a port, and returns a function that reports
 // whether they have all exited.
 //
 // The proxy calls that function when the command has exited, before it releases the keys. A server can outlive the
 // command, for example if the init process of another PID namespace has adopted it.
-func findServer(port string) (exited func() bool, err error) {
+func FindServer(port string) (exited func() bool, err error) {
 	system, err := procfs.NewDefaultFS()
 	if err != nil {
 		return nil, err
@@ -40,7 +40,7 @@ func findServer(port string) (exited func() bool, err error) {
 		}
 	}
 	if servers == nil && allVisible {
-		return nil, errForeignServer
+		return nil, ErrForeignServer
 	}
 	if servers == nil {
 		return nil, errors.New("no process of the command is seen to listen on the upstream's port")

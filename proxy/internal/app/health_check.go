@@ -1,4 +1,4 @@
-package proxy
+package app
 
 import (
 	"cmp"
@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/leasenode/leasenode/internal/base/httponce"
-	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/proxy/internal/core"
 )
 
@@ -30,11 +29,24 @@ const (
 	hintUnhealthy  = "the start is waiting for --health, which responds with status %d"
 )
 
-// errUnhealthy means that the application has failed the check of --health.
-var errUnhealthy = errors.New("the application fails --health")
+// StartError says what a start of the application is waiting for, or why it has failed.
+type StartError struct {
+	Hint  string // also says what to do; clients see it, so it has no addresses or paths
+	Cause error  // may be nil
+}
+
+func (e StartError) Error() string {
+	if e.Cause == nil {
+		return e.Hint
+	}
+	return e.Hint + ": " + e.Cause.Error()
+}
+
+// ErrUnhealthy means that the application has failed the check of --health.
+var ErrUnhealthy = errors.New("the application fails --health")
 
 // checkLoop checks the application's health until ctx ends.
-func (a *application) checkLoop(ctx context.Context) {
+func (a *Run) checkLoop(ctx context.Context) {
 	var checks sync.WaitGroup
 	defer checks.Wait()
 	for ctx.Err() == nil {
@@ -44,7 +56,7 @@ func (a *application) checkLoop(ctx context.Context) {
 		case err := <-result:
 			a.noteCheckDuringStart(err)
 			a.awaitNextCheck(ctx, intervalAfter(err))
-		case <-time.After(a.HangTimeout / 4):
+		case <-time.After(a.config.HangTimeout / 4):
 			// The check may be stuck behind a busy worker of the application, so start another, which may reach a
 			// free one. The slow check is not canceled: it keeps its place in the application's queue, and records
 			// its own result.
@@ -54,13 +66,13 @@ func (a *application) checkLoop(ctx context.Context) {
 
 // intervalAfter returns the time until the next check, given the result of the previous one.
 func intervalAfter(err error) time.Duration {
-	if _, unhealthy := errors.AsType[startError](err); err == nil || unhealthy {
+	if _, unhealthy := errors.AsType[StartError](err); err == nil || unhealthy {
 		return core.TickInterval
 	}
 	return retryInterval // there was no response, as when the application is still starting
 }
 
-func (a *application) awaitNextCheck(ctx context.Context, interval time.Duration) {
+func (a *Run) awaitNextCheck(ctx context.Context, interval time.Duration) {
 	select {
 	case <-ctx.Done():
 	case <-time.After(interval):
@@ -69,41 +81,42 @@ func (a *application) awaitNextCheck(ctx context.Context, interval time.Duration
 }
 
 // noteCheckDuringStart records why a check has failed. Later failures are logged as changes of health.
-func (a *application) noteCheckDuringStart(err error) {
+func (a *Run) noteCheckDuringStart(err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	switch missing, unhealthy := errors.AsType[startError](err); {
+	switch missing, unhealthy := errors.AsType[StartError](err); {
 	case err == nil || a.server.Load() != nil:
 	case unhealthy:
 		a.missing = missing
 	default:
-		a.missing = startError{hintNoResponse, err}
+		a.missing = StartError{hintNoResponse, err}
 	}
 }
 
-func (a *application) setMissing(missing startError) {
+// SetMissing records what the start is waiting for. The zero value means nothing.
+func (a *Run) SetMissing(missing StartError) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.missing = missing
 }
 
 // logSlowStart logs what the start is waiting for, if that is due. It is no warning, because a good start can be slow.
-func (a *application) logSlowStart() {
+func (a *Run) logSlowStart() {
 	a.mu.Lock()
 	missing := a.missing
-	due := missing.hint != "" && a.now() >= a.nextLogAt
+	due := missing.Hint != "" && a.now() >= a.nextLogAt
 	if due {
 		a.nextLogAt = a.now() + warnInterval
 	}
 	a.mu.Unlock()
 	if due {
-		a.Log.Info(missing.hint, "upstream", a.address, "error", missing.cause)
+		a.config.Log.Info(missing.Hint, "upstream", a.address, "error", missing.Cause)
 	}
 }
 
-// checkHealth makes one health check, and records its result. It returns a [startError] for a failing status.
-func (a *application) checkHealth(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, a.HangTimeout)
+// checkHealth makes one health check, and records its result. It returns a [StartError] for a failing status.
+func (a *Run) checkHealth(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, a.config.HangTimeout)
 	defer cancel()
 	nextPass, began := a.vitals.nextPass.Load(), a.now()
 	status, err := a.sendCheck(ctx, a.upstreamForCheck())
@@ -117,13 +130,13 @@ func (a *application) checkHealth(ctx context.Context) error {
 		a.vitals.noteResponse()
 		return err
 	case err != nil:
-		if a.Health != "" && (dropped || stuck) {
+		if a.config.Health != "" && (dropped || stuck) {
 			a.updateMonitor((*core.Monitor).CheckFailed)
 		}
 		return err
-	case a.Health != "" && status >= http.StatusBadRequest: // without --health, any response passes
+	case a.config.Health != "" && status >= http.StatusBadRequest: // without --health, any response passes
 		a.updateMonitor((*core.Monitor).CheckFailed)
-		return startError{fmt.Sprintf(hintUnhealthy, status), fmt.Errorf("%w: %s", errUnhealthy, a.Health)}
+		return StartError{fmt.Sprintf(hintUnhealthy, status), fmt.Errorf("%w: %s", ErrUnhealthy, a.config.Health)}
 	}
 
 	a.updateMonitor((*core.Monitor).CheckPassed)
@@ -133,7 +146,7 @@ func (a *application) checkHealth(ctx context.Context) error {
 
 // upstreamForCheck returns the connections on which to send a check. It prefers those of the current server,
 // because dialing through them detects that the application has restarted.
-func (a *application) upstreamForCheck() *upstream {
+func (a *Run) upstreamForCheck() *upstream {
 	if s := a.server.Load(); s != nil && s.alive.Err() == nil {
 		return s.upstream
 	}
@@ -141,9 +154,9 @@ func (a *application) upstreamForCheck() *upstream {
 }
 
 // sendCheck sends a health check in the application's protocol, and returns the HTTP status.
-func (a *application) sendCheck(ctx context.Context, via *upstream) (int, error) {
+func (a *Run) sendCheck(ctx context.Context, via *upstream) (int, error) {
 	switch known := a.protocol(); {
-	case known == speaksGRPC || a.Health == grpcHealthMethod:
+	case known == speaksGRPC || a.config.Health == grpcHealthMethod:
 		return a.sendGRPCCheck(ctx, via)
 	case known == speaksHTTP:
 		return a.sendHTTPCheck(ctx, via)
@@ -153,7 +166,7 @@ func (a *application) sendCheck(ctx context.Context, via *upstream) (int, error)
 }
 
 // detectProtocol sends a health check in HTTP/1 and, if that fails, in gRPC.
-func (a *application) detectProtocol(ctx context.Context, via *upstream) (int, error) {
+func (a *Run) detectProtocol(ctx context.Context, via *upstream) (int, error) {
 	status, httpErr := a.sendHTTPCheck(ctx, via)
 	if httpErr == nil || errors.Is(httpErr, syscall.ECONNREFUSED) { // gRPC would be refused too
 		return status, httpErr
@@ -165,7 +178,7 @@ func (a *application) detectProtocol(ctx context.Context, via *upstream) (int, e
 	return status, nil
 }
 
-func (a *application) sendHTTPCheck(ctx context.Context, via *upstream) (int, error) {
+func (a *Run) sendHTTPCheck(ctx context.Context, via *upstream) (int, error) {
 	status, err := a.send(ctx, via, a.httpCheck())
 	if err != nil {
 		return 0, err
@@ -174,8 +187,8 @@ func (a *application) sendHTTPCheck(ctx context.Context, via *upstream) (int, er
 	return status, nil
 }
 
-func (a *application) sendGRPCCheck(ctx context.Context, via *upstream) (int, error) {
-	status, err := a.send(ctx, via, a.grpcRequest(cmp.Or(a.Health, grpcHealthMethod)))
+func (a *Run) sendGRPCCheck(ctx context.Context, via *upstream) (int, error) {
+	status, err := a.send(ctx, via, a.grpcRequest(cmp.Or(a.config.Health, grpcHealthMethod)))
 	if err != nil {
 		return 0, err
 	}
@@ -183,56 +196,43 @@ func (a *application) sendGRPCCheck(ctx context.Context, via *upstream) (int, er
 	return status, nil
 }
 
-func (a *application) httpCheck() *http.Request {
-	if a.Health == "" {
+func (a *Run) httpCheck() *http.Request {
+	if a.config.Health == "" {
 		return a.newRequest(http.MethodOptions, "/")
 	}
-	return a.newRequest(http.MethodGet, a.Health)
+	return a.newRequest(http.MethodGet, a.config.Health)
 }
 
-var errHung = errors.New("the application has not responded to anything")
+// ErrHung is the cause of a server's end after [Config.HangTimeout].
+var ErrHung = errors.New("the application has not responded to anything")
 
-// tickLoop enforces the timeouts of the application and of the clients, until ctx ends. It also tells the core of
-// the oldest request that a slow client blocks, because an application that waits for such a client is silent
-// without having hung.
-func (p *proxy) tickLoop(ctx context.Context) {
-	ticker := time.NewTicker(core.TickInterval)
-	defer ticker.Stop()
-	for wakeup.Await(ctx, ticker.C) {
-		oldestBlocked := p.requests.tick(p.ClientTimeout)
-		if a := p.runningApplication(); a != nil {
-			activity := core.Activity{Responded: a.vitals.takeResponded(), OldestBlocked: oldestBlocked}
-			a.updateMonitor(func(m *core.Monitor) { m.Tick(a.now(), activity) })
-			a.logSlowStart()
-		}
+// Tick enforces the timeouts. Call it every [core.TickInterval], with the time at which the oldest request that a slow
+// client blocks was sent. An application that waits for such a client is silent without having hung.
+func (a *Run) Tick(oldestBlocked time.Duration) {
+	if a.wanted.Err() == nil {
+		activity := core.Activity{Responded: a.vitals.takeResponded(), OldestBlocked: oldestBlocked}
+		a.updateMonitor(func(m *core.Monitor) { m.Tick(a.now(), activity) })
+		a.logSlowStart()
 	}
-}
-
-// runningApplication returns the current run, or nil if there is none, or it is stopping.
-func (p *proxy) runningApplication() *application {
-	if a := p.app.Load(); a != nil && a.wanted.Err() == nil {
-		return a
-	}
-	return nil
 }
 
 // updateMonitor changes the application's health, and kills an application that has hung.
-func (a *application) updateMonitor(change func(*core.Monitor)) {
+func (a *Run) updateMonitor(change func(*core.Monitor)) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	change(&a.monitor)
 	if s := a.server.Load(); s != nil && a.monitor.Health() == core.Hung {
-		err := fmt.Errorf("%w for %v (--hang-timeout)", errHung, a.HangTimeout)
+		err := fmt.Errorf("%w for %v (--hang-timeout)", ErrHung, a.config.HangTimeout)
 		s.end(err)
 		a.kill(err)
 	}
 }
 
-// condition returns the health of the current run, and what its start is waiting for. Without a run, both are zero.
-func (p *proxy) condition() (core.Monitor, startError) {
-	a := p.runningApplication()
-	if a == nil {
-		return core.Monitor{}, startError{}
+// Condition returns the application's health, and what its start is waiting for. Both are zero for a nil run, and for
+// one that is stopping.
+func (a *Run) Condition() (core.Monitor, StartError) {
+	if a == nil || a.wanted.Err() != nil {
+		return core.Monitor{}, StartError{}
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -1,4 +1,4 @@
-package proxy
+package app
 
 import (
 	"context"
@@ -12,6 +12,9 @@ import (
 // abandonedTimeoutFactor is how long the connection of an abandoned request is kept, as a multiple of --hang-timeout.
 const abandonedTimeoutFactor = 10
 
+// resetOnClose is the argument of SetLinger with which Close resets a connection.
+const resetOnClose = 0
+
 // upstreamConn wraps each TCP connection to the application, in order to notice the response to an "abandoned"
 // request: one whose client has given up.
 //
@@ -23,7 +26,7 @@ const abandonedTimeoutFactor = 10
 // close, and the proxy keeps listening.
 type upstreamConn struct {
 	net.Conn
-	app *application
+	app *Run
 
 	responseOutstanding atomic.Bool // something was written after the latest read
 	resets              atomic.Bool // see SetLinger
@@ -84,16 +87,16 @@ func (c *upstreamConn) Close() error {
 }
 
 // awaitResponse waits for the first byte of the response, records it as a sign of life, and closes the
-// connection. It gives up when the application is gone, so that [application.run] can wait for it.
+// connection. It gives up when the application is gone, so that [Run.run] can wait for it.
 func (c *upstreamConn) awaitResponse() {
-	defer c.app.abandonedSlots.release()
+	defer func() { <-c.app.abandonedSlots }()
 	defer c.Conn.Close()
 	unbind := context.AfterFunc(c.app.present, func() { _ = c.Conn.Close() })
 	defer unbind()
 
 	// The Read that Close has interrupted must return before the deadline is extended.
 	c.reading.Lock()
-	_ = c.SetReadDeadline(time.Now().Add(abandonedTimeoutFactor * c.app.HangTimeout))
+	_ = c.SetReadDeadline(time.Now().Add(abandonedTimeoutFactor * c.app.config.HangTimeout))
 	c.reading.Unlock()
 
 	n, _ := c.Conn.Read(make([]byte, 1))
@@ -103,4 +106,8 @@ func (c *upstreamConn) awaitResponse() {
 }
 
 // awaitAbandoned waits until the connections of abandoned requests are closed, and allows no new ones.
-func (a *application) awaitAbandoned() { a.abandonedSlots.acquireAll() }
+func (a *Run) awaitAbandoned() {
+	for range cap(a.abandonedSlots) {
+		a.abandonedSlots <- struct{}{}
+	}
+}

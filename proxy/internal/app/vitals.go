@@ -1,4 +1,4 @@
-package proxy
+package app
 
 import (
 	"context"
@@ -32,16 +32,16 @@ func (v *vitals) noteResponse() {
 // takeResponded reports whether the application has sent something since the previous call.
 func (v *vitals) takeResponded() bool { return v.responded.Swap(false) }
 
-// notePassedCheck wakes the callers of awaitHealthy.
+// notePassedCheck wakes the callers of [Run.AwaitHealthy].
 func (v *vitals) notePassedCheck() {
 	next := make(chan struct{})
 	current := v.nextPass.Swap(&next)
 	close(*current)
 }
 
-// awaitHealthy returns true when a health check passes, or false when ctx ends.
-func (v *vitals) awaitHealthy(ctx context.Context) bool {
-	passed := *v.nextPass.Load()
-	wakeup.Signal(v.checkWanted)
+// AwaitHealthy asks for a health check. It returns true when one passes, or false when ctx ends.
+func (a *Run) AwaitHealthy(ctx context.Context) bool {
+	passed := *a.vitals.nextPass.Load()
+	wakeup.Signal(a.vitals.checkWanted)
 	return wakeup.Await(ctx, passed)
 }

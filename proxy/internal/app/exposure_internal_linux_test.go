@@ -1,4 +1,4 @@
-package proxy
+package app
 
 import (
 	"context"
@@ -59,7 +59,7 @@ func TestUnseenListenerIsCheckedAgainAndThenRejected(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			address := porttest.Addrs(t, 1)[0]
-			a := &application{Config: &Config{Callback: "/hook"}, vitals: newVitals()}
+			a := &Run{config: Config{RejectsExposure: true}, vitals: newVitals()}
 			a.reachedAt.Store(net.TCPAddrFromAddrPort(netip.MustParseAddrPort(address)))
 			ctx, stop := context.WithCancel(t.Context())
 			var checker sync.WaitGroup
@@ -83,4 +83,8 @@ func TestUnseenListenerIsCheckedAgainAndThenRejected(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestApplicationAtANetworkAddressIsExposed(t *testing.T) {
+	require.True(t, listensOutsideLoopback(netip.MustParseAddrPort("192.0.2.1:3000")))
 }

@@ -1,4 +1,4 @@
-package proxy
+package app
 
 import (
 	"context"
@@ -136,11 +136,11 @@ func (s *sparePorts) put(port int) {
 	s.ports = append(s.ports, port)
 }
 
-// sourcePortKey is the context key of the local port that [dialTCP] prefers, which is 0 for any.
+// sourcePortKey is the context key of the local port that [Dial] prefers, which is 0 for any.
 type sourcePortKey struct{}
 
-// dialTCP is [net.Dialer.DialContext]. If ctx has a [sourcePortKey], a later dial can ask for the connection's port.
-func dialTCP(ctx context.Context, network, address string) (net.Conn, error) {
+// Dial is [net.Dialer.DialContext]. If ctx has a [sourcePortKey], a later dial can ask for the connection's port.
+func Dial(ctx context.Context, network, address string) (net.Conn, error) {
 	if preferred, ok := ctx.Value(sourcePortKey{}).(int); ok {
 		// It binds even port 0. A port that connect chooses can be shared with other sockets, which prevent its reuse.
 		for _, port := range slices.Compact([]int{preferred, 0}) {

@@ -1,4 +1,4 @@
-package proxy
+package app
 
 import (
 	"context"
@@ -55,7 +55,7 @@ func TestSurvivalCheckCutsOnlyForADeadServer(t *testing.T) {
 		"proxy has no descriptors": {attempts: []attempt{{dial: syscall.EMFILE}}},
 		"port has closed":          {attempts: []attempt{refused}, dead: true},
 		"port closes last":         {attempts: []attempt{{read: syscall.ECONNRESET}, refused}, dead: true},
-		"has exited":               {attempts: []attempt{{dial: errExited}}, dead: true},
+		"has exited":               {attempts: []attempt{{dial: ErrExited}}, dead: true},
 
 		"proxy stalls in the dial": {attempts: []attempt{timeout, refused}, dead: true, takes: 100 * time.Millisecond},
 		"proxy stalls in the read": {attempts: []attempt{{read: syscall.ECONNRESET, stalls: true}, refused}, dead: true},
@@ -77,7 +77,7 @@ func TestSurvivalCheckCutsOnlyForADeadServer(t *testing.T) {
 					}
 					open++
 					return &scriptedConn{err: next.read, stalls: next.stalls, open: &open}, nil
-				}, minWindow)
+				}, 64<<10)
 				began := time.Now()
 				err := u.checkSurvival(t.Context(), "app:80")
 				require.Equal(t, tt.dead, err != nil, "%v", err)

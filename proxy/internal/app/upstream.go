@@ -1,4 +1,4 @@
-package proxy
+package app
 
 import (
 	"bufio"
@@ -60,7 +60,7 @@ type upstream struct {
 	checkPorts sparePorts // see [upstream.checkSurvival]
 }
 
-// newUpstream returns an upstream that reuses no HTTP/1 connection until reuseLoop runs. See streamWindow for window.
+// newUpstream returns an upstream that reuses no HTTP/1 connection until reuseLoop runs. See [Config.Window].
 func newUpstream(dial dialFunc, window int64) *upstream {
 	u := &upstream{dial: dial, retest: make(chan struct{}, 1)}
 	u.single = httponce.NewTransport(&http.Transport{DialContext: dial, DisableKeepAlives: true})
@@ -77,7 +77,7 @@ func newUpstream(dial dialFunc, window int64) *upstream {
 
 // sendFor is send for a client's request, which it changes to suit the protocol. ctx must end with the request.
 func (u *upstream) sendFor(ctx context.Context, key string, r *http.Request) (*http.Response, error) {
-	if !isGRPC(r.Header) {
+	if !IsGRPC(r.Header) {
 		return u.send(ctx, r)
 	}
 	r.Close = false // in HTTP/2, an unread body cannot be mistaken for the next request
@@ -86,10 +86,10 @@ func (u *upstream) sendFor(ctx context.Context, key string, r *http.Request) (*h
 
 // send sends r at most once. Unless the error is [httponce.ErrMaybeExecuted], nothing was sent.
 func (u *upstream) send(ctx context.Context, r *http.Request) (*http.Response, error) {
-	if isGRPC(r.Header) {
+	if IsGRPC(r.Header) {
 		return u.grpc.Send(ctx, r)
 	}
-	if !u.mayReuse() || r.Close || isUpgrade(r) {
+	if !u.mayReuse() || r.Close || r.Header.Get("Upgrade") != "" {
 		return u.single.Send(ctx, r)
 	}
 	return u.pool.Send(ctx, r)
