@@ -115,4 +115,4 @@ func (c *Config) FindClosedPortOnlyForClients() {
 func HostFacing(ctx context.Context, nodes ...string) string { return hostFacing(ctx, nodes) }
 
 // AlarmStartsWhileBusy is how many tenants a simulated proxy starts for alarms in a second, while it gets requests.
-const AlarmStartsWhileBusy = float64(alarmBudget) / alarmStartCost / alarmYield
+const AlarmStartsWhileBusy = 12.5

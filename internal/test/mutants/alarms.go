@@ -3,8 +3,8 @@ package mutants
 // alarms are mutants of the rules that every stored alarm is delivered, never early, and that alarms yield to requests.
 func alarms() []Mutant {
 	const (
-		calls    = "proxy/alarm_calls.go"
-		waker    = "proxy/alarm_waker.go"
+		calls    = "proxy/internal/alarm/tenant.go"
+		waker    = "proxy/internal/alarm/waker.go"
 		tenantdb = "proxy/internal/tenantdb"
 	)
 	mutant := func(name, rule, test string, edits ...Edit) Mutant {

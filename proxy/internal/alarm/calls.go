@@ -1,4 +1,5 @@
-// Package alarm decides when a tenant is called or started for its alarms. It has no locks, clocks or I/O.
+// Package alarm calls or starts tenants for their alarms. It reaches the rest of the proxy only through [Replica] and
+// [Route]. Start with [Service]. The decisions are in calls.go and queue.go, which have no locks, clocks or I/O.
 //
 // An alarm is a row with a time in the tenant's own database. Only the tenant's owner calls the application, when its own
 // clock and that table say so; see [Calls]. Everything else merely starts tenants that have no owner, and may do so too

@@ -1,10 +1,8 @@
-package proxy
+package alarm
 
 import (
 	"context"
 	"errors"
-	"fmt"
-	"log/slog"
 	"slices"
 	"sync"
 	"time"
@@ -13,7 +11,6 @@ import (
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/proxy/internal/alarm"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
@@ -34,20 +31,20 @@ const (
 	unknownSpacing = time.Millisecond
 )
 
-// errNothingToWake lets a request that has joined such a start try again.
-var errNothingToWake = tenantError{fmt.Errorf("%w: the tenant of an alarm has no database", errInterrupted)}
+// ErrNothingToWake means that a note has started a tenant that has no database.
+var ErrNothingToWake = errors.New("the tenant of an alarm has no database")
 
-func (a *alarms) remind(r alarm.Reminder) {
+func (a *Service) remind(r Reminder) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.queue.Remind(r, a.wall())
 	wakeup.Signal(a.reminded)
 }
 
-// noteFree is told of each tenant whose lease has ended.
-func (a *alarms) noteFree(r lease.Record) {
+// NoteFree must be told of each tenant whose lease has ended.
+func (a *Service) NoteFree(r lease.Record) {
 	if isCommand := r.Attributes[ondemand.AddressAttribute] == ""; isCommand && a.isWaker.Load() {
-		a.remind(alarm.Reminder{Key: r.Key, At: a.wall()}) // it may have stored a note
+		a.remind(Reminder{Key: r.Key, At: a.wall()}) // it may have stored a note
 		return
 	}
 	a.mu.Lock()
@@ -56,17 +53,8 @@ func (a *alarms) noteFree(r lease.Record) {
 	wakeup.Signal(a.reminded)
 }
 
-// fitInstance returns the current instance if that takes keys, or nil.
-func (a *alarms) fitInstance() *instance {
-	inst := a.current.Load()
-	if inst == nil || inst.ended() || !a.health.current.Load().TakesKeys {
-		return nil
-	}
-	return inst
-}
-
 // startLoop checks the tenants of the queue at their times, until ctx ends.
-func (a *alarms) startLoop(ctx context.Context) {
+func (a *Service) startLoop(ctx context.Context) {
 	var checks sync.WaitGroup
 	defer checks.Wait()
 	for ctx.Err() == nil {
@@ -75,8 +63,8 @@ func (a *alarms) startLoop(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		inst := a.fitInstance()
-		if inst == nil {
+		replica := a.config.Fit()
+		if replica == nil {
 			a.startSlots.release()
 			wakeup.Sleep(ctx, wakerTick)
 			continue
@@ -89,22 +77,22 @@ func (a *alarms) startLoop(ctx context.Context) {
 			a.sleepUntil(ctx, retryAt, a.reminded)
 			continue
 		}
-		checks.Go(func() { a.check(ctx, inst, key) })
+		checks.Go(func() { a.check(ctx, replica, key) })
 	}
 }
 
 // check starts a tenant if it is due and has no owner. It releases one of a.startSlots.
-func (a *alarms) check(ctx context.Context, inst *instance, key string) {
-	outcome, isDue, err := a.examine(ctx, inst, key)
+func (a *Service) check(ctx context.Context, replica Replica, key string) {
+	outcome, isDue, err := a.examine(ctx, replica, key)
 	isDue = isDue && a.spend(ctx, alarmStartCost)
 	release := a.startSlots.expire()
 	defer release()
 	if isDue {
-		outcome, err = a.start(ctx, inst, key)
+		outcome, err = a.start(ctx, replica, key)
 	}
 	if err != nil && ctx.Err() == nil {
-		a.Log.Warn("cannot start a tenant for its alarm yet", "key", key, "error", err)
-		outcome = alarm.Outcome{Failed: true}
+		a.config.Log.Warn("cannot start a tenant for its alarm yet", "key", key, "error", err)
+		outcome = Outcome{Failed: true}
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -113,92 +101,82 @@ func (a *alarms) check(ctx context.Context, inst *instance, key string) {
 }
 
 // examine asks the cluster whether a tenant is free, and then the store whether it is due.
-func (a *alarms) examine(ctx context.Context, inst *instance, key string) (o alarm.Outcome, isDue bool, err error) {
-	reading, cancel := context.WithTimeout(ctx, a.clusterTimeout())
+func (a *Service) examine(ctx context.Context, replica Replica, key string) (o Outcome, isDue bool, err error) {
+	reading, cancel := context.WithTimeout(ctx, a.config.ClusterTimeout)
 	defer cancel()
-	current, err := a.cluster.Get(reading, lease.GetRequest{Key: key})
+	current, err := a.config.Cluster.Get(reading, lease.GetRequest{Key: key})
 	if err != nil {
 		return o, false, err
 	}
 	if current.Remaining > 0 {
 		isOwner := func(p ondemand.Peer) bool { return p.Owner == current.Record.Owner }
-		if current.Record.Owner == inst.replica.Holder().Owner() || slices.ContainsFunc(inst.replica.Membership().Peers, isOwner) {
-			return alarm.Outcome{Owned: true}, false, nil
+		if current.Record.Owner == replica.Owner() || slices.ContainsFunc(replica.Peers(), isOwner) {
+			return Outcome{Owned: true}, false, nil
 		}
-		return alarm.Outcome{Later: a.wall().Add(min(current.Remaining, time.Second))}, false, nil
+		return Outcome{Later: a.wall().Add(min(current.Remaining, time.Second))}, false, nil
 	}
 	current.Record.Key = key // a key without a record has none
-	note, found, err := a.databases.FirstNote(ctx, current.Record)
+	note, found, err := a.store.FirstNote(ctx, current.Record)
 	if found && note.At.After(a.wall()) {
-		return alarm.Outcome{Later: note.At, NotDue: true}, false, err
+		return Outcome{Later: note.At, NotDue: true}, false, err
 	}
 	return o, found && err == nil, err
 }
 
 // start starts a tenant on this replica, because a peer would not know why. Its caller then delivers the alarm. The key
 // is not approved, so it displaces no tenant that has had a request, and stops after a few seconds.
-func (a *alarms) start(ctx context.Context, inst *instance, key string) (alarm.Outcome, error) {
-	ctx, cancel := context.WithTimeout(ctx, a.routeTimeout())
+func (a *Service) start(ctx context.Context, replica Replica, key string) (Outcome, error) {
+	ctx, cancel := context.WithTimeout(ctx, a.config.StartTimeout)
 	defer cancel()
 	a.waking.Store(key, ctx)
-	route, err := inst.replica.Claim(ctx, key)
+	database, err := replica.Claim(ctx, key)
 	if ctx.Err() == nil { // otherwise the start may still begin
 		a.waking.Delete(key)
 	}
 	switch {
-	case errors.Is(err, errNothingToWake):
-		return alarm.Outcome{}, nil
+	case errors.Is(err, ErrNothingToWake):
+		return Outcome{}, nil
 	case err != nil:
 		a.wasFull.CompareAndSwap(false, lease.CodeOf(err) == lease.CodeExhausted)
-		return alarm.Outcome{}, err
-	case route.Lease == nil: // the route may be from the cache
-		inst.replica.Invalidate(route)
-		return alarm.Outcome{Later: a.wall().Add(wakerTick)}, nil
+		return Outcome{}, err
+	case database == nil:
+		return Outcome{Later: a.wall().Add(wakerTick)}, nil
 	}
-	defer route.Done()
-	route.State.database.NoteWoken()
-	return alarm.Outcome{}, nil
+	database.NoteWoken()
+	return Outcome{}, nil
 }
 
 // admitWoken follows the opening of a database. It fails if a note has started a tenant that has none, as after an
 // erasure. The start callback would create it again.
-func (a *alarms) admitWoken(ctx context.Context, key string, t *tenant) error {
-	claim, isWoken := a.waking.Load(key)
+func (a *Service) admitWoken(ctx context.Context, t *Tenant) error {
+	claim, isWoken := a.waking.Load(t.key)
 	if !isWoken {
 		return nil
 	}
 	if claim.(context.Context).Err() != nil { // until then, it can cause another start
-		a.waking.CompareAndDelete(key, claim)
+		a.waking.CompareAndDelete(t.key, claim)
 	}
-	t.alarms.wokenAt = a.wall()
-	t.alarms.isPaid.Store(true)
+	t.wokenAt = a.wall()
+	t.isPaid.Store(true)
 	t.database.NoteWoken()
 	if !t.database.IsNew() {
 		return nil
 	}
 	if err := t.database.Accept(ctx); err != nil { // so that closing it deletes the note
-		return fmt.Errorf("%w: %w", errNoDatabase, err)
+		return err
 	}
-	return errNothingToWake
+	return ErrNothingToWake
 }
 
 // wakerLoop is the waker whenever no other replica is, until ctx ends.
-func (a *alarms) wakerLoop(ctx context.Context) {
-	config := a.Holder()
-	config.Logger, config.Clock = slog.New(slog.DiscardHandler), a.system.leaseClock
-	h, err := holder.New(a.cluster, config)
-	if err != nil {
-		a.stopServing(err)
-		return
-	}
-	defer h.Close()
+func (a *Service) wakerLoop(ctx context.Context, h *holder.Holder) {
 	for wakeup.Sleep(ctx, wakerTick) {
-		if a.fitInstance() == nil {
+		if a.config.Fit() == nil {
 			continue
 		}
-		l, err := h.Await(ctx, tenantdb.WakerKey(a.Service))
+		l, err := h.Await(ctx, tenantdb.WakerKey(a.config.Service))
 		if err != nil { // as under a quota, which must not stop the alarms
-			term, cancel := context.WithTimeout(ctx, alarm.ScanInterval-wakerTick)
+			term, cancel := context.WithTimeout(ctx, ScanInterval-wakerTick)
 			a.scanLoop(term)
 			cancel()
 			continue
@@ -214,28 +192,28 @@ func (a *alarms) wakerLoop(ctx context.Context) {
 	}
 }
 
-// scanLoop reads the notes at once, every [alarm.ScanInterval], and whenever a peer may have stopped following its own.
+// scanLoop reads the notes at once, every [ScanInterval], and whenever a peer may have stopped following its own.
 // It returns when ctx ends, or another replica should take over.
-func (a *alarms) scanLoop(ctx context.Context) {
+func (a *Service) scanLoop(ctx context.Context) {
 	a.isWaker.Store(true)
 	defer a.isWaker.Store(false)
 	var known []ondemand.Peer
 	began := a.now()
 	scannedAt, earliest, isNeeded := began, began, true
-	for inst := a.fitInstance(); inst != nil && ctx.Err() == nil; inst = a.fitInstance() {
+	for replica := a.config.Fit(); replica != nil && ctx.Err() == nil; replica = a.config.Fit() {
 		if a.wasFull.Swap(false) && a.now()-began > minWakerTerm {
 			return
 		}
-		peers := inst.replica.Membership().Peers
+		peers := replica.Peers()
 		isGoneOrChanged := func(p ondemand.Peer) bool { return !slices.Contains(peers, p) }
-		isNeeded = isNeeded || slices.ContainsFunc(known, isGoneOrChanged) || a.now()-scannedAt >= alarm.ScanInterval
+		isNeeded = isNeeded || slices.ContainsFunc(known, isGoneOrChanged) || a.now()-scannedAt >= ScanInterval
 		known = peers
 		if isNeeded && a.now() >= earliest {
 			scannedAt = a.now()
 			err := a.scan(ctx)
 			isNeeded = err != nil
 			if isNeeded && ctx.Err() == nil {
-				a.Log.Warn("cannot read the times of the alarms from the store", "error", err)
+				a.config.Log.Warn("cannot read the times of the alarms from the store", "error", err)
 			}
 			earliest = a.now() + min(max(minScanInterval, scanPause*(a.now()-scannedAt)), minWakerTerm)
 		}
@@ -243,16 +221,16 @@ func (a *alarms) scanLoop(ctx context.Context) {
 	}
 }
 
-func (a *alarms) scan(ctx context.Context) error {
+func (a *Service) scan(ctx context.Context) error {
 	var unknownAt time.Time
-	return a.databases.ScanNotes(ctx, func(key string, first tenantdb.Note) {
+	return a.store.ScanNotes(ctx, func(key string, first tenantdb.Note) {
 		now, at := a.wall(), first.At
 		if at.IsZero() {
 			unknownAt = slices.MaxFunc([]time.Time{now, unknownAt.Add(unknownSpacing)}, time.Time.Compare)
 			at = unknownAt
 		}
-		if at.Sub(now) < alarm.Horizon {
-			a.remind(alarm.Reminder{Key: key, At: at})
+		if at.Sub(now) < Horizon {
+			a.remind(Reminder{Key: key, At: at})
 		}
 	})
 }
