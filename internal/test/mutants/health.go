@@ -13,7 +13,7 @@ func health() []Mutant {
 	}
 	const seeds = "TestHealthSeeds"
 	return []Mutant{
-		without("application", "note(health.Application, errUnhealthy)", "", seeds+"/.*application-error-on-1"),
+		without("application", "note(health.Application, app.ErrUnhealthy)", "", seeds+"/.*application-error-on-1"),
 		without("silence", "note(health.Silence, errSilent)", "", seeds+"/.*application-hang-on-1"),
 		without("disk", "h.disk.fault(p.now())", "error(nil)", seeds+"/.*disk-error-on-1"),
 		without("store", "h.store.fault(p.now())", "nil", seeds+"/.*store-error-on-1"),
