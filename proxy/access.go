@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/proxy/internal/app"
 )
 
@@ -128,6 +129,21 @@ func (p *proxy) logAccess(req *request) {
 		fields = append(fields, slog.Bool("cut", true))
 	}
 	p.AccessLog(fields)
+}
+
+// logAlarm writes the line of a call for an alarm. status is 0 if it has no complete response.
+func (c *Config) logAlarm(l *holder.Lease, status int, duration time.Duration) {
+	if c.AccessLog == nil || duration < c.AccessLogMinimum {
+		return
+	}
+	fields := []slog.Attr{
+		slog.String("key", l.Key()), slog.Uint64("epoch", l.Epoch()), slog.String("event", "alarm"), slog.Int("status", status),
+		milliseconds("total_ms", duration), milliseconds("application_ms", duration),
+	}
+	if status == 0 {
+		fields = append(fields, slog.Bool("cut", true))
+	}
+	c.AccessLog(fields)
 }
 
 // milliseconds rounds d to a tenth of a millisecond.

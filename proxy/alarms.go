@@ -13,6 +13,7 @@ import (
 	"github.com/leasenode/leasenode/internal/base/httponce"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/proxy/internal/alarm"
+	"github.com/leasenode/leasenode/proxy/internal/pace"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
@@ -24,9 +25,15 @@ func (p *proxy) newAlarms() *alarm.Service {
 	timing := p.Holder()
 	timing.Logger, timing.Clock = slog.New(slog.DiscardHandler), p.system.leaseClock
 	return alarm.New(alarm.Config{
-		Service: p.Service, Path: p.Alarm, Processors: p.system.processors,
+		Service: p.Service, Path: p.Alarm,
 		CallTimeout: p.HangTimeout, StartTimeout: p.routeTimeout(), ClusterTimeout: p.clusterTimeout(),
 		Cluster: p.cluster, Holder: timing, Clock: p.system.clock, Log: p.Log, Metrics: p.metrics,
+		Pace: pace.NewBackground(func(ctx context.Context) {
+			if run := p.app.Load(); run != nil {
+				run.AwaitHealthy(ctx)
+			}
+		}),
+		Suspended: p.quarantine.suspension,
 		Fit: func() alarm.Replica {
 			inst := p.current.Load()
 			if inst == nil || inst.ended() || !p.health.current.Load().TakesKeys {
@@ -108,7 +115,9 @@ func (r alarmRoute) Send(ctx context.Context) (status int, err error) {
 	// Nobody has to repeat this request, so one that crashes the application would reach all replicas in turn.
 	inst.starting.Store(t, nil)
 	defer inst.starting.Delete(t)
+	began := inst.now()
 	status, err = t.server.Notify(ctx, inst.Alarm, t.eventHeader("alarm"))
+	inst.logAlarm(r.Lease, status, inst.now()-began)
 	switch {
 	case errors.Is(err, httponce.ErrMaybeExecuted):
 		t.cuts.noteAny(inst.now())

@@ -420,6 +420,25 @@ func TestAlarmRingsAfterAnotherClusterHasAdoptedTheStore(t *testing.T) {
 	})
 }
 
+// The alarm of one tenant was set while the backup was being made, after its notes had been copied.
+func TestAlarmRingsAfterACopyWithoutItsNoteWasAdopted(t *testing.T) {
+	simulateAlarms(t, func(s *notesService) {
+		former := s.start()
+		former.arm("early", "a", time.Minute)
+		at := former.arm("late", "a", time.Minute)
+		former.loseHost()
+		direct := &faultyStore{memoryStore: s.objects}
+		require.NoError(s, direct.Delete(s.Context(), slices.DeleteFunc(s.notes(), func(n string) bool { return !strings.Contains(n, "late") })))
+
+		s.memory = leasetest.NewMemory(s.clock)
+		store := tenantdb.NewStore(direct, s.config.Service)
+		_, err := store.Adopt(s.Context(), &restrictedCluster{Memory: s.memory}, func(tenantdb.Adoption) error { return nil })
+		require.NoError(s, err)
+		s.start()
+		s.requireRing("late", at, onTime)
+	})
+}
+
 func TestAlarmThatFailsIsRetriedAndDelaysNoOther(t *testing.T) {
 	simulateAlarms(t, func(s *notesService) {
 		s.config.HangTimeout = 20 * time.Second
@@ -449,14 +468,45 @@ func TestAlarmThatFailsIsRetriedAndDelaysNoOther(t *testing.T) {
 	})
 }
 
-func TestAlarmThatCrashesTheApplicationIsQuarantined(t *testing.T) {
+// A service manager replaces each replica that exits, so no process remembers a crash.
+func TestAlarmThatCrashesTheApplicationWaitsEverLonger(t *testing.T) {
 	simulateAlarms(t, func(s *notesService) {
 		s.onAlarm("k", func(r *notesReplica, _ *http.Request) bool {
 			r.crash(errKilled)
 			panic(http.ErrAbortHandler)
 		})
-		s.start()
-		s.requireRing("k", s.start().arm("k", "a", time.Second), 14*time.Second)
+		replicas := []*notesReplica{s.start(), s.start()}
+		began := replicas[0].arm("k", "a", time.Second)
+		for time.Since(began) < 250*time.Second {
+			time.Sleep(time.Second)
+			for i, r := range replicas {
+				if r.running.Err() != nil {
+					replicas[i] = s.start()
+				}
+			}
+		}
+		rings := s.ringsOf("k")
+		require.Len(s, rings, 4)
+		for i, want := range []float64{30, 60, 120} {
+			require.InDelta(s, want+1, rings[i+1].at.Sub(rings[i].at).Seconds(), 1)
+		}
+		replicas[0].sql("k", "DELETE FROM leasenode_alarms; DELETE FROM armed") // the tenant can cancel it meanwhile
+	})
+}
+
+func TestAlarmThatCannotBeReadRingsOrIsOverdue(t *testing.T) {
+	simulateAlarms(t, func(s *notesService) {
+		r := s.start()
+		at := r.arm("go", "a", 20*time.Second)
+		r.sql("go", "UPDATE leasenode_alarms SET at = '"+at.UTC().String()+"'")
+		time.Sleep(time.Until(at) + 15*time.Second)
+		require.False(s, s.ringsOf("go")[len(s.ringsOf("go"))-1].at.Before(at))
+		require.Contains(s, r.get(":81/metrics"), "\nleasenode_proxy_alarm_overdue_seconds 0\n")
+
+		r.sql("orm", "CREATE TABLE LeasenodeAlarms AS SELECT 1 AS at")
+		time.Sleep(400 * time.Second)
+		require.Regexp(s, `\nleasenode_proxy_alarm_overdue_seconds (399|400)\.`, r.get(":81/metrics"))
+		require.Contains(s, r.log.String(), `LeasenodeAlarms\" must be named leasenode_alarms`)
 	})
 }
 
@@ -471,13 +521,86 @@ func TestAlarmsThatCannotBeReadAreLoggedOnce(t *testing.T) {
 			time.Sleep(time.Second)
 			r.arm("k", fmt.Sprint(i), time.Hour)
 		}
-		s.requireRing("k", at, onTime)
+		time.Sleep(time.Until(at.Add(onTime)))
+		require.True(s, slices.ContainsFunc(s.ringsOf("k"), func(r ring) bool { return !r.at.Before(at) }))
 		require.Equal(s, 1, strings.Count(r.log.String(), `leasenode_alarms.at is 'tomorrow'`), r.log.String())
 		require.Equal(s, 1, strings.Count(r.log.String(), "not a view"))
 	})
 }
 
-func TestAlarmsYieldToRequestsAndRespectTheCapacity(t *testing.T) {
+// Each call commits a step, and leaves the alarm as it is. One handler reports success, and the other an error.
+func TestAlarmThatMakesProgressIsCalledEverySecond(t *testing.T) {
+	simulateAlarms(t, func(s *notesService) {
+		r := s.start()
+		for key, fails := range map[string]bool{"queue": false, "failing": true} {
+			s.onAlarm(key, func(r *notesReplica, request *http.Request) bool {
+				app := &notesApp{service: s, replica: r}
+				assert.NoError(s, app.exec(request, "CREATE TABLE IF NOT EXISTS steps (n); INSERT INTO steps VALUES (1)"))
+				return fails
+			})
+			r.arm(key, "stuck", time.Second)
+		}
+		time.Sleep(20500 * time.Millisecond)
+		require.InDelta(s, 20, len(s.ringsOf("queue")), 1)
+		require.Len(s, s.ringsOf("failing"), 5)
+		require.NotContains(s, r.log.String(), "tenants/queue")
+	})
+}
+
+func TestSlowAlarmsDelayNoOtherTenantAndAreLogged(t *testing.T) {
+	simulateAlarms(t, func(s *notesService) {
+		s.config.IdleTimeout, s.config.AccessLogMinimum, s.logsAccess = time.Hour, time.Second, true
+		r := s.start()
+		at := time.Now().Add(30 * time.Second)
+		for i := range 70 {
+			s.onAlarm(fmt.Sprint("slow", i), func(*notesReplica, *http.Request) bool {
+				time.Sleep(time.Duration(2+i%3) * time.Second)
+				return false
+			})
+			r.arm(fmt.Sprint("slow", i), "a", time.Until(at))
+		}
+		s.requireRing("quick", r.arm("quick", "a", time.Until(at)+100*time.Millisecond), onTime)
+		time.Sleep(5 * time.Second)
+		require.Regexp(s, `"key":"tenants/slow1","epoch":1,"event":"alarm","status":200,"total_ms":3000`, r.access.String())
+		require.NotContains(s, r.access.String(), "quick")
+	})
+}
+
+// Half of the tenants are open, and the others have to start.
+func TestApplicationWithFourWorkersServesDuringSlowAlarms(t *testing.T) {
+	simulateAlarms(t, func(s *notesService) {
+		s.config.IdleTimeout = 20 * time.Second
+		workers := make(chan struct{}, 4)
+		r := s.startBehind(func(_ *notesApp, _ http.ResponseWriter, request *http.Request) {
+			workers <- struct{}{}
+			if request.Header.Get("Leasenode-Event") == "alarm" {
+				time.Sleep(2 * time.Second)
+			}
+			<-workers
+		})
+		const tenants = 40
+		r.arm("client", "a", time.Hour)
+		at := time.Now().Add(time.Minute)
+		for i := range tenants {
+			if i == tenants/2 {
+				time.Sleep(time.Until(at) - 15*time.Second)
+			}
+			r.arm(fmt.Sprint("t", i), "a", time.Until(at))
+		}
+		var waited time.Duration
+		for time.Sleep(time.Until(at)); time.Since(at) < 40*time.Second; time.Sleep(100 * time.Millisecond) {
+			took := timed(func() { r.read("client") })
+			require.Less(s, took, 4500*time.Millisecond)
+			waited += took
+		}
+		require.Less(s, waited, 10*time.Second)
+		for i := range tenants {
+			require.Len(s, s.ringsOf(fmt.Sprint("t", i)), 1)
+		}
+	})
+}
+
+func TestAlarmsRespectTheCapacity(t *testing.T) {
 	testsize.Full(t, "starts hundreds of tenants")
 	simulateAlarms(t, func(s *notesService) {
 		s.config.MaxKeys, s.config.IdleTimeout = 20, time.Hour
@@ -501,7 +624,6 @@ func TestAlarmsYieldToRequestsAndRespectTheCapacity(t *testing.T) {
 		for time.Sleep(time.Until(midnight) - time.Second); rung() < tenants; time.Sleep(200 * time.Millisecond) {
 			require.True(s, r.do(s.Context(), noteRequest{key: "busy", style: plain, note: fmt.Sprint(time.Now().UnixMilli(), "@1h")}).succeeded)
 			require.LessOrEqual(s, r.keys(), 22, "the capacity, and the spare places")
-			require.LessOrEqual(s, float64(rung()), 128+max(0, time.Since(midnight).Seconds())*proxy.AlarmStartsWhileBusy)
 			require.Less(s, time.Since(midnight), time.Minute)
 		}
 		require.Equal(s, epoch, r.do(s.Context(), noteRequest{key: "regular", style: plain}).epoch, "it was displaced")
@@ -539,15 +661,17 @@ func TestProxyWithoutAlarmsWarnsAndLeavesThemToTheNext(t *testing.T) {
 		without := s.start()
 		time.Sleep(time.Until(at))
 		require.Contains(s, without.log.String(), "the store has alarms, but this proxy has no --alarm")
-		requests := without.objects.inject("list alarms", reject)
 		without.read("k")
 		without.sql("k", "DELETE FROM rung")
+		s.alwaysArms = true
+		without.arm("new", "a", time.Second)
 		s.config.Alarm = "/alarm"
 		s.start()
 		require.Contains(s, without.log.String(), "has the table leasenode_alarms, but this proxy has no --alarm")
 		require.Empty(s, s.ringsOf("k"))
-		s.requireRing("k", time.Now(), s.config.IdleTimeout)
-		require.Zero(s, requests())
+		now := time.Now()
+		s.requireRing("k", now, s.config.IdleTimeout+onTime)
+		s.requireRing("new", now, s.config.IdleTimeout+onTime)
 	})
 }
 

@@ -8,6 +8,7 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"net/http"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -68,8 +69,11 @@ func (s *seededRun) run() {
 		faults = append(faults, moveFaults()...)
 	}
 	if s.seed%3 != 2 && s.seed%4 != 0 { // most runs without a leader
-		s.config.Alarm = "/alarm"
-		faults = append(faults, seededFault{"notes rejected", nemesis.rejectNotes})
+		s.alwaysArms = true
+		faults = append(faults, seededFault{"notes rejected", nemesis.rejectNotes}, seededFault{"handler crashed", nemesis.crashHandler})
+		for _, key := range s.keys {
+			s.onAlarm(key, takeMixedTimes)
+		}
 	}
 	switch s.seed % 3 {
 	case 0:
@@ -115,12 +119,19 @@ func (s *seededRun) run() {
 
 func (s *seededRun) hasPriorities() bool { return s.seed%6 == 2 }
 
-// launchInPlace launches the replica for s.live[i]. In every other run with a leader, i is its priority.
+// launchInPlace launches the replica for s.live[i]. In every other run with a leader, i is its priority. In every other run
+// with alarms, the first has no --alarm.
 func (s *seededRun) launchInPlace(i int) *notesReplica {
 	s.launching.Lock()
 	defer s.launching.Unlock()
 	if s.hasPriorities() {
 		s.config.Priority = i
+	}
+	if s.alwaysArms {
+		s.config.Alarm = "/alarm"
+		if i == 0 && s.seed%2 == 1 {
+			s.config.Alarm = ""
+		}
 	}
 	return s.launch()
 }
@@ -325,6 +336,32 @@ func (n nemesis) rejectNotes(r *notesReplica, key string) bool {
 	heal := n.everywhere("put alarms/"+key, pick(n.random, []storeFault{reject, loseResponse}))
 	n.partition(r, key)
 	return heal() > 0
+}
+
+// takeMixedTimes is the beginning of an alarm handler that is mostly quick.
+func takeMixedTimes(_ *notesReplica, request *http.Request) (hasFailed bool) {
+	durations := []time.Duration{0, 0, 0, 30 * time.Millisecond, 1200 * time.Millisecond}
+	return !wakeup.Sleep(request.Context(), durations[rand.N(len(durations))])
+}
+
+// crashHandler has the next alarm of key crash r's application, if it comes soon.
+func (n nemesis) crashHandler(r *notesReplica, key string) bool {
+	called := make(chan struct{}, 1)
+	n.onAlarm(key, func(at *notesReplica, request *http.Request) bool {
+		if at == r {
+			wakeup.Signal(called)
+			wakeup.Sleep(at.running, time.Second)
+		}
+		return at == r || takeMixedTimes(at, request)
+	})
+	defer n.onAlarm(key, takeMixedTimes)
+	select {
+	case <-called:
+		return applicationCrash().inject(n, r, key)
+	case <-time.After(3 * time.Second):
+		n.partition(r, key) // it may have no --alarm
+		return false
+	}
 }
 
 // holdUpload holds r's uploads of key, and reports whether one has begun.

@@ -175,6 +175,7 @@ type notesService struct {
 	writtenAt     sync.Map     // the epoch of each note
 	callbacks     atomic.Int64 // for starts
 	alarmHandlers sync.Map     // see onAlarm
+	alwaysArms    bool         // a note has an alarm even on a replica without --alarm
 
 	mu       sync.Mutex
 	replicas []*notesReplica
@@ -337,6 +338,9 @@ func (s *notesService) checkHistory() {
 	require.NotEmpty(s, s.history)
 	for _, r := range s.replicas {
 		r.loseHost()
+	}
+	if s.alwaysArms {
+		s.config.Alarm = "/alarm"
 	}
 	last := s.start()
 	if s.config.Alarm != "" {

@@ -113,6 +113,3 @@ func (c *Config) FindClosedPortOnlyForClients() {
 
 // HostFacing is hostFacing.
 func HostFacing(ctx context.Context, nodes ...string) string { return hostFacing(ctx, nodes) }
-
-// AlarmStartsWhileBusy is how many tenants a simulated proxy starts for alarms in a second, while it gets requests.
-const AlarmStartsWhileBusy = 12.5

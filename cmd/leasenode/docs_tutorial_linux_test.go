@@ -30,6 +30,43 @@ func TestAlarmsGuidePrintsWhatItShows(t *testing.T) {
 	runPage(t, "../../docs/guides/alarms.md", "--alarm")
 }
 
+// The receiver drops a message whose key it has seen. It fails the first attempt of each, after it has taken that, and
+// writes to the database meanwhile.
+func TestWebhookOfTheAlarmsGuideArrivesOnce(t *testing.T) {
+	testsize.Full(t, "needs Python")
+	_, recipe, _ := strings.Cut(readText(t, "../../docs/guides/alarms.md"), "```py\n")
+	recipe, _, _ = strings.Cut(recipe, "```")
+	cmd := exec.CommandContext(t.Context(), "python3", "-c", recipe+`
+import http.server, sqlite3, threading
+taken = {}
+
+class Receiver(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        sqlite3.connect("db", timeout=0, isolation_level=None).execute("PRAGMA user_version = 1")
+        key, body = self.headers["Idempotency-Key"], self.rfile.read(int(self.headers["Content-Length"]))
+        self.send_response_only(204 if key in taken else 500)
+        taken.setdefault(key, body.decode())
+        self.end_headers()
+
+server = http.server.HTTPServer(("127.0.0.1", 0), Receiver)
+threading.Thread(target=server.serve_forever, daemon=True).start()
+db, now = sqlite3.connect("db"), 0
+time.time = lambda: now
+for orders in ["a"], ["b"], ["c", "d"]:
+    for order in orders:
+        add_webhook(db, f"http://127.0.0.1:{server.server_port}/", order.encode())
+    db.commit()
+    for now in now, now + 1, now + 60:
+        send_webhooks(db)
+        print(db.execute("SELECT count(*) FROM leasenode_alarms").fetchone()[0], end=" ")
+print(*sorted(taken.values()))
+`)
+	cmd.Dir, cmd.Env = t.TempDir(), append(os.Environ(), "no_proxy=*")
+	output, err := cmd.CombinedOutput()
+	require.NoError(t, err, "%s", output)
+	require.Equal(t, "1 1 0 1 1 0 2 2 0 a b c d\n", string(output))
+}
+
 // runPage runs a page with an app.py, whose script must have some text.
 func runPage(t *testing.T, path, text string) {
 	t.Parallel()

@@ -28,6 +28,7 @@ func TestNextCall(t *testing.T) {
 	}
 	done := failed.After(alarm.Call{Began: at(20), Ended: at(20), Before: times(5), After: times(30)})
 	partly := failed.After(alarm.Call{Began: at(20), Ended: at(21), Before: times(5, 6), After: times(6)})
+	worked := failed.After(alarm.Call{Began: at(20), Ended: at(20.2), Before: times(5), After: times(5), HasWorked: true})
 	for name, test := range map[string]struct {
 		calls alarm.Calls
 		times alarm.Times
@@ -44,11 +45,12 @@ func TestNextCall(t *testing.T) {
 		"clock set back":     {failed, times(5), 2, at(5)},
 		"done":               {done, times(30), 20, at(30)},
 		"set again for now":  {done, times(20), 20, at(20.1)},
+		"other work":         {worked, times(5), 20.2, at(21)},
 		"one row for a call": {partly, times(6), 21, at(21)},
 	} {
 		require.Equal(t, test.want, test.calls.Next(test.times, at(test.now)), name)
 	}
-	require.Equal(t, []int{4, 0, 0}, []int{failed.Failures(), done.Failures(), partly.Failures()})
+	require.Equal(t, []int{4, 0, 0, 0}, []int{failed.Failures(), done.Failures(), partly.Failures(), worked.Failures()})
 }
 
 func TestBackoffAndTimeoutGrowButStayFinite(t *testing.T) {

@@ -5,10 +5,11 @@
 // clock and that table say so; see [Calls]. Everything else merely starts tenants that have no owner, and may do so too
 // often; see [Queue].
 //
-// The table alone says whether a call has succeeded. A response could be lost, or precede a commit that is.
+// The table alone says whether an alarm is done. A response could be lost, or precede a commit that is.
 package alarm
 
 import (
+	"cmp"
 	"slices"
 	"time"
 )
@@ -19,6 +20,11 @@ const (
 	// The wait after a failure doubles within this range, and the attempts never end.
 	minBackoff = time.Second
 	maxBackoff = 5 * time.Minute
+	// workInterval is the time between the calls of a handler that commits, but leaves its alarm as it is, as for a
+	// queue of jobs. It may only be recording its own failure.
+	workInterval = time.Second
+	// noTime is the earliest of all [Times]. It stands for 0, and for a time that cannot be read.
+	noTime = 1
 	// maxTimeout is as long as a call's timeout grows.
 	maxTimeout = 15 * time.Minute
 )
@@ -59,12 +65,13 @@ type Calls struct {
 	began    time.Time // the latest call
 	left     digest    // of the alarms that were due then, and that it has left
 	retryAt  time.Time // for those
-	failures int       // calls in a row that have changed no due alarm
+	dueSince time.Time // the first call that has left an alarm with noTime
+	failures int       // calls in a row that have done nothing
 	timeouts int       // those of them that were cut
 	unclean  int       // closes in a row that were not clean, since the last success
 }
 
-// Failures returns how many calls in a row have changed no alarm that was due.
+// Failures returns how many calls in a row have neither changed a due alarm nor done other work.
 func (c Calls) Failures() int { return c.failures }
 
 // Next returns when to call, or zero if there is no alarm. Only the alarms that a call has left wait for a backoff.
@@ -87,10 +94,19 @@ func (c Calls) Next(t Times, now time.Time) time.Time {
 	return next
 }
 
+// Due returns when the first alarm is or was due, or zero. One with no time has been due since its first call.
+func (c Calls) Due(t Times, now time.Time) time.Time {
+	if len(t) > 0 && t[0] == noTime {
+		return cmp.Or(c.dueSince, now)
+	}
+	return t.First()
+}
+
 // Lateness returns how late a call at now is for the first alarm that has become due since the previous one. ok is
 // false if there is none.
 func (c Calls) Lateness(t Times, now time.Time) (late time.Duration, ok bool) {
 	_, later := t.split(c.began)
+	_, later = later.split(time.UnixMilli(noTime))
 	return now.Sub(later.First()), len(later) > 0 && !later.First().After(now)
 }
 
@@ -108,6 +124,8 @@ type Call struct {
 	// Before and After are the tenant's alarms. After is the same as Before if it is not known to be stored.
 	Before, After Times
 	TimedOut      bool
+	// HasWorked means that the handler has reported success, and that a commit was stored meanwhile.
+	HasWorked bool
 }
 
 // After returns c with one more call. One that has done some of its work is repeated without a backoff.
@@ -115,7 +133,14 @@ func (c Calls) After(call Call) Calls {
 	before, _ := call.Before.split(call.Began)
 	after, _ := call.After.split(call.Began)
 	next := Calls{began: call.Began, left: after.digest(), retryAt: call.Ended}
-	if len(after) > 0 && after.digest() == before.digest() {
+	if len(after) > 0 && after[0] == noTime {
+		next.dueSince = c.Due(after, call.Began)
+	}
+	switch {
+	case len(after) == 0 || after.digest() != before.digest():
+	case call.HasWorked:
+		next.retryAt = call.Began.Add(workInterval)
+	default:
 		next.failures, next.timeouts, next.unclean = c.failures+1, c.timeouts, c.unclean
 		next.retryAt = call.Ended.Add(backoff(next.failures))
 		if call.TimedOut {

@@ -9,29 +9,17 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
-	"golang.org/x/time/rate"
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand"
 	"github.com/leasenode/leasenode/lease"
-	"github.com/leasenode/leasenode/proxy/internal/core"
+	"github.com/leasenode/leasenode/proxy/internal/pace"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
 const (
-	// maxAlarmTasks limits the starts, the first calls and the repeated calls in progress, each by itself. A task counts
-	// only for alarmSlotTime, so that those that hang do not block the rest.
-	maxAlarmTasks = 32
-	alarmSlotTime = time.Second
-
-	// Each processor gets alarmBudget units of work a second. A call takes one, and a start alarmStartCost. While clients
-	// are sending requests, everything takes alarmYield times as much, which leaves them most of the CPU.
-	alarmBudget    = 400
-	alarmStartCost = 4
-	alarmYield     = 8
-	// alarmBurst is enough for the tenants of a small replica that was lost.
-	alarmBurst = 128 * alarmStartCost * alarmYield
-
+	// maxChecks limits the tenants that are being examined, or are waiting for their turn to start.
+	maxChecks = 32
 	// maxAlarmSleep limits a wait for a time of day, which the timers do not follow if the clock is set.
 	maxAlarmSleep = time.Minute
 )
@@ -42,13 +30,16 @@ type Config struct {
 	Service, Path string
 	// CallTimeout limits a tenant's first call, StartTimeout its start, and ClusterTimeout a request to the cluster.
 	CallTimeout, StartTimeout, ClusterTimeout time.Duration
-	Processors                                int
 
 	Cluster ondemand.Store
 	// Holder is for the waker's lease.
 	Holder holder.Config
 	// Fit returns the proxy's replica if that takes keys, and otherwise nil.
 	Fit func() Replica
+	// Pace admits starts and calls.
+	Pace *pace.Background
+	// Suspended returns for how long a key's alarms must wait, because the application has crashed.
+	Suspended func(key string) time.Duration
 
 	Clock   lease.Clock
 	Log     *slog.Logger
@@ -81,11 +72,10 @@ type Service struct {
 	config Config
 	store  *tenantdb.Manager // set by Run
 
-	startSlots, callSlots, retrySlots slots
-	budget                            *rate.Limiter
-	requestAt                         atomic.Int64 // when a client's request last arrived
-	results                           *prometheus.CounterVec
-	lateness                          prometheus.Histogram
+	checks   chan struct{} // a semaphore; see maxChecks
+	starting chan struct{} // a mutex, so that calls wait for their turn behind only one start
+	results  *prometheus.CounterVec
+	lateness prometheus.Histogram
 
 	reminded chan struct{} // wakes startLoop
 	isWaker  atomic.Bool
@@ -107,15 +97,12 @@ const (
 // New returns a service that starts no tenant until [Service.Run].
 func New(c Config) *Service {
 	a := &Service{
-		config:     c,
-		startSlots: make(slots, maxAlarmTasks),
-		callSlots:  make(slots, maxAlarmTasks),
-		retrySlots: make(slots, maxAlarmTasks),
-		budget:     rate.NewLimiter(rate.Limit(alarmBudget*c.Processors), alarmBurst),
-		reminded:   make(chan struct{}, 1),
-		due:        map[*Tenant]time.Time{},
+		config:   c,
+		checks:   make(chan struct{}, maxChecks),
+		starting: make(chan struct{}, 1),
+		reminded: make(chan struct{}, 1),
+		due:      map[*Tenant]time.Time{},
 	}
-	a.requestAt.Store(int64(core.LongAgo))
 	factory := promauto.With(c.Metrics)
 	a.results = factory.NewCounterVec(prometheus.CounterOpts{
 		Name: "leasenode_proxy_alarm_calls_total",
@@ -166,35 +153,6 @@ func (a *Service) overdue() (longest time.Duration) {
 		longest = max(longest, now.Sub(first))
 	}
 	return max(0, longest)
-}
-
-// NoteRequest makes alarms yield. It does nothing for a nil service.
-func (a *Service) NoteRequest() {
-	if a != nil {
-		a.requestAt.Store(int64(a.now()))
-	}
-}
-
-// spend waits until the budget allows some work, and reports whether ctx is still running.
-func (a *Service) spend(ctx context.Context, cost int) bool {
-	if time.Duration(a.requestAt.Load()) > a.now()-time.Second {
-		cost *= alarmYield
-	}
-	return a.budget.WaitN(ctx, cost) == nil
-}
-
-type slots chan struct{}
-
-func (s slots) release() { <-s }
-
-// expire returns a function that releases a slot, which also happens after alarmSlotTime.
-func (s slots) expire() (release func()) {
-	once := sync.OnceFunc(s.release)
-	timer := time.AfterFunc(alarmSlotTime, once)
-	return func() {
-		timer.Stop()
-		once()
-	}
 }
 
 // sleepUntil waits for a time of day, or else for a signal. A zero time never comes. It may return early.

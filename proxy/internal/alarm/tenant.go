@@ -13,8 +13,7 @@ import (
 )
 
 const (
-	// A read of a tenant's alarms delays its uploads, so the next one waits readPause times as long, and at least
-	// minReadInterval.
+	// A read of a large table takes CPU time, so the next one waits readPause times as long, and at least minReadInterval.
 	readPause       = 10
 	minReadInterval = 200 * time.Millisecond
 	// retryInterval is the time between two attempts to enter a tenant.
@@ -33,9 +32,7 @@ type Tenant struct {
 
 	calls atomic.Pointer[Calls]
 	// last has its alarms as they were last read, or is nil.
-	last atomic.Pointer[Times]
-	// isPaid means that the budget for its start covers its next call.
-	isPaid  atomic.Bool
+	last    atomic.Pointer[Times]
 	problem string    // the last that was logged
 	wokenAt time.Time // zero unless a note has started it
 }
@@ -49,9 +46,19 @@ func (a *Service) Open(ctx context.Context, key string, database *tenantdb.Datab
 	a.mu.Unlock()
 	database.PlanStart(func(final tenantdb.Alarms) time.Time {
 		t.last.Store(new(Times(final.Times)))
-		return t.calls.Load().Next(final.Times, a.wall())
+		return t.next(final.Times, a.wall())
 	})
 	return t, a.admitWoken(ctx, t)
+}
+
+// next is [Calls.Next], unless a crash has suspended the tenant's alarms.
+func (t *Tenant) next(times Times, now time.Time) time.Time {
+	next := t.calls.Load().Next(times, now)
+	wait := t.service.config.Suspended(t.key)
+	if next.UnixMilli() == noTime || (wait > 0 && !next.IsZero() && next.Before(now.Add(wait))) {
+		return now.Add(wait)
+	}
+	return next
 }
 
 // Close remembers when to start the tenant again. It does nothing for a nil tenant.
@@ -68,7 +75,7 @@ func (t *Tenant) Close() {
 		end.Last = *last
 	}
 	calls, at := t.calls.Load().AfterClose(end)
-	t.service.remind(Reminder{Key: t.key, At: at, Due: end.Last.First(), Calls: &calls})
+	t.service.remind(Reminder{Key: t.key, At: at, Due: calls.Due(end.Last, end.At), Calls: &calls})
 }
 
 // Deliver calls the application until ctx ends. A call in progress continues until its route is cut, as a request does,
@@ -94,7 +101,7 @@ func (c *caller) loop(ctx context.Context) {
 			wakeup.Sleep(ctx, time.Second)
 			continue
 		}
-		next := c.calls.Load().Next(times, c.service.wall())
+		next := c.next(times, c.service.wall())
 		if !next.IsZero() && !next.After(c.service.wall()) {
 			c.callWhenFree(ctx)
 			continue
@@ -114,7 +121,7 @@ func (c *caller) read(ctx context.Context) (Times, error) {
 	isClosing := ctx.Err() != nil || c.database.Context().Err() != nil
 	if problem := cmp.Or(err, found.Problem); problem != nil && !isClosing && problem.Error() != c.problem {
 		c.problem = problem.Error()
-		c.service.config.Log.Error("ignoring alarms that cannot be read", "key", c.key, "error", problem)
+		c.service.config.Log.Error("cannot read the time of an alarm, so it counts as due", "key", c.key, "error", problem)
 	}
 	if err == nil {
 		c.last.Store(new(Times(found.Times)))
@@ -129,7 +136,7 @@ func (c *caller) showDue(times Times) {
 	if len(times) == 0 {
 		delete(c.service.due, c.Tenant)
 	} else {
-		c.service.due[c.Tenant] = times.First()
+		c.service.due[c.Tenant] = c.calls.Load().Due(times, c.service.wall())
 	}
 }
 
@@ -144,30 +151,23 @@ func (c *caller) readStored(ctx context.Context, route Route) (Times, error) {
 
 // callWhenFree waits for a turn, and makes one call if that is still due.
 func (c *caller) callWhenFree(ctx context.Context) {
-	slots := c.service.callSlots
-	if c.calls.Load().Failures() > 0 { // or tenants that keep failing would delay the others
-		slots = c.service.retrySlots
-	}
-	select {
-	case slots <- struct{}{}:
-	case <-ctx.Done():
+	end := c.service.config.Pace.Begin(ctx)
+	if end == nil {
 		return
 	}
-	mayCall := c.isPaid.Swap(false) || c.service.spend(ctx, 1)
-	release := slots.expire()
-	defer release()
 	route := c.enter()
+	hasCalled := route != nil && c.callIfDue(route, end)
+	end()
 	if route != nil {
-		defer route.Done()
+		route.Done()
 	}
-	if !mayCall || route == nil || !c.callIfDue(route) {
-		release()
+	if !hasCalled {
 		wakeup.Sleep(ctx, retryInterval)
 	}
 }
 
-// callIfDue reports whether it has made a call.
-func (c *caller) callIfDue(route Route) bool {
+// callIfDue reports whether it has made a call. It calls responded when the application has.
+func (c *caller) callIfDue(route Route, responded func()) bool {
 	ctx, cancel := context.WithCancel(route.Serving())
 	defer cancel()
 	unbind := context.AfterFunc(c.calling, cancel)
@@ -175,7 +175,7 @@ func (c *caller) callIfDue(route Route) bool {
 	calls := *c.calls.Load()
 	times, err := c.readStored(ctx, route)
 	call := Call{Began: c.service.wall(), Before: times, After: times}
-	if next := calls.Next(times, call.Began); err != nil || next.IsZero() || next.After(call.Began) {
+	if next := c.next(times, call.Began); err != nil || next.IsZero() || next.After(call.Began) {
 		return false
 	}
 	if late, isFirst := calls.Lateness(times, call.Began); isFirst {
@@ -184,14 +184,16 @@ func (c *caller) callIfDue(route Route) bool {
 
 	sending, stop := context.WithTimeoutCause(ctx, calls.Timeout(c.service.config.CallTimeout), errAlarmTimeout)
 	defer stop()
+	stored := c.database.Stored()
 	status, err := c.send(sending, route)
+	responded()
 	call.TimedOut = err != nil && context.Cause(sending) == errAlarmTimeout
 	if call.TimedOut {
 		err = fmt.Errorf("%w after %v", errAlarmTimeout, calls.Timeout(c.service.config.CallTimeout))
 	}
 	after, storeErr := c.readStored(ctx, route)
 	if storeErr == nil {
-		call.After = after
+		call.After, call.HasWorked = after, status/100 == 2 && c.database.Stored() != stored
 	}
 	call.Ended = c.service.wall()
 	calls = calls.After(call)
@@ -199,7 +201,7 @@ func (c *caller) callIfDue(route Route) bool {
 
 	next := calls.Next(call.After, call.Ended)
 	if calls.Failures() > 0 {
-		c.reportFailure(calls.Failures(), status, cmp.Or(err, storeErr), times.First(), max(0, next.Sub(call.Ended)))
+		c.reportFailure(calls.Failures(), status, cmp.Or(err, storeErr), calls.Due(times, call.Ended), max(0, next.Sub(call.Ended)))
 		return true
 	}
 	c.service.results.WithLabelValues(alarmDone).Inc()
@@ -229,7 +231,7 @@ func (c *caller) reportFailure(failures, status int, err error, due time.Time, r
 	result := alarmFailed
 	if err == nil && status/100 == 2 {
 		result = alarmStillDue
-		err = errors.New("the handler has responded, but has neither deleted nor postponed a row that is due; " +
+		err = errors.New("the handler has responded, but has committed nothing, and a row is still due; " +
 			"check that it compares the times in the unit and the time zone in which they are stored")
 	} else if err == nil {
 		err = fmt.Errorf("POST %s: status %d", c.service.config.Path, status)

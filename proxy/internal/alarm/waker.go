@@ -59,13 +59,13 @@ func (a *Service) startLoop(ctx context.Context) {
 	defer checks.Wait()
 	for ctx.Err() == nil {
 		select {
-		case a.startSlots <- struct{}{}:
+		case a.checks <- struct{}{}:
 		case <-ctx.Done():
 			return
 		}
 		replica := a.config.Fit()
 		if replica == nil {
-			a.startSlots.release()
+			<-a.checks
 			wakeup.Sleep(ctx, wakerTick)
 			continue
 		}
@@ -73,7 +73,7 @@ func (a *Service) startLoop(ctx context.Context) {
 		key, retryAt := a.queue.Begin(a.wall())
 		a.mu.Unlock()
 		if key == "" {
-			a.startSlots.release()
+			<-a.checks
 			a.sleepUntil(ctx, retryAt, a.reminded)
 			continue
 		}
@@ -81,14 +81,19 @@ func (a *Service) startLoop(ctx context.Context) {
 	}
 }
 
-// check starts a tenant if it is due and has no owner. It releases one of a.startSlots.
+// check starts a tenant if it is due and has no owner. It releases one of a.checks.
 func (a *Service) check(ctx context.Context, replica Replica, key string) {
 	outcome, isDue, err := a.examine(ctx, replica, key)
-	isDue = isDue && a.spend(ctx, alarmStartCost)
-	release := a.startSlots.expire()
-	defer release()
+	var end func()
 	if isDue {
+		a.starting <- struct{}{}
+		end = a.config.Pace.Begin(ctx)
+		<-a.starting
+	}
+	<-a.checks
+	if end != nil {
 		outcome, err = a.start(ctx, replica, key)
+		end()
 	}
 	if err != nil && ctx.Err() == nil {
 		a.config.Log.Warn("cannot start a tenant for its alarm yet", "key", key, "error", err)
@@ -102,6 +107,9 @@ func (a *Service) check(ctx context.Context, replica Replica, key string) {
 
 // examine asks the cluster whether a tenant is free, and then the store whether it is due.
 func (a *Service) examine(ctx context.Context, replica Replica, key string) (o Outcome, isDue bool, err error) {
+	if wait := a.config.Suspended(key); wait > 0 { // its start may be what has crashed
+		return Outcome{Later: a.wall().Add(wait)}, false, nil
+	}
 	reading, cancel := context.WithTimeout(ctx, a.config.ClusterTimeout)
 	defer cancel()
 	current, err := a.config.Cluster.Get(reading, lease.GetRequest{Key: key})
@@ -157,7 +165,6 @@ func (a *Service) admitWoken(ctx context.Context, t *Tenant) error {
 		a.waking.CompareAndDelete(t.key, claim)
 	}
 	t.wokenAt = a.wall()
-	t.isPaid.Store(true)
 	t.database.NoteWoken()
 	if !t.database.IsNew() {
 		return nil

@@ -8,6 +8,10 @@ const (
 	maxQuarantine = 15 * time.Second
 	// minQuarantine is the shortest TTL of a lease.
 	minQuarantine = 100 * time.Millisecond
+	// maxSuspension is the longest backoff of any alarm.
+	maxSuspension = 5 * time.Minute
+	// relapseTime is how soon after a suspension a crash counts as another one of the same alarm.
+	relapseTime = time.Minute
 )
 
 // Quarantine returns how long no replica serves the keys that an application was starting when it crashed.
@@ -17,4 +21,17 @@ const (
 func Quarantine(suspects int) time.Duration {
 	share := maxQuarantine / time.Duration(suspects)
 	return max(minQuarantine, share.Truncate(time.Millisecond))
+}
+
+// Suspension returns how long the alarms of a suspect wait. previous is the last such wait, which has ended that long ago,
+// or 0. The jitter, from 0 to 1, keeps several suspects from crashing together again, so that the innocent start over.
+func Suspension(suspects int, previous, ago time.Duration, jitter float64) time.Duration {
+	wait := 2 * Quarantine(suspects)
+	if ago < relapseTime {
+		wait = min(max(wait, 2*previous), maxSuspension)
+	}
+	if suspects > 1 {
+		wait -= time.Duration(float64(wait) * jitter / 4)
+	}
+	return wait.Truncate(time.Millisecond)
 }

@@ -190,6 +190,9 @@ func isPermanent(err error) bool {
 	return false
 }
 
+// IsDenied reports whether a bucket's policy has caused err.
+func IsDenied(err error) bool { return statusOf(err) == http.StatusForbidden }
+
 // statusOf returns the HTTP status in err, or 0.
 func statusOf(err error) int {
 	if response, responded := errors.AsType[*awshttp.ResponseError](err); responded {

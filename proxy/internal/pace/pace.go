@@ -6,7 +6,7 @@
 // waits for something else, such as a long poll, does not count.
 //
 // Each kind of work has a [Queue], with its own part of every round. Within a queue, each source of work is a [Flow],
-// and the flow that has used the least goes first.
+// and the flow that has used the least goes first. Work that no client waits for has a [Background] instead.
 package pace
 
 import (

@@ -14,18 +14,10 @@ import (
 // Alarms is the content of a tenant's table of alarms.
 type Alarms = local.Alarms
 
-const (
-	// Reading the table takes a tenth of a start. A manager without alarms only wants to warn about it, and a service's
-	// tenants have the same schema, so it reads those of the first alarmSamples starts, and then one per alarmSampleInterval.
-	alarmSamples        = 8
-	alarmSampleInterval = time.Minute
-)
-
 // databaseAlarms is a database's part in that.
 type databaseAlarms struct {
-	isWatched bool
-	changed   chan struct{}
-	isNoted   bool // by rule 1; only uploadLoop sets it
+	changed chan struct{}
+	isNoted bool // by rule 1; only uploadLoop sets it
 
 	// Database.mu guards the rest.
 	plan     func(Alarms) time.Time
@@ -37,19 +29,18 @@ type databaseAlarms struct {
 
 // watchAlarms must precede any use of the copy.
 func (d *Database) watchAlarms(ctx context.Context) error {
-	m := d.manager
-	if !m.config.Alarms && (m.hasWarnedOfAlarms.Load() || !m.alarmSampling.Allow()) {
+	if !d.manager.config.Alarms { // reading the table takes a tenth of a start, and only an epoch that writes needs it
+		d.copy.WatchAlarmsFromCapture()
 		return nil
 	}
-	d.alarms.isWatched = true
 	return d.copy.WatchAlarms(ctx)
 }
 
 // AlarmsChanged returns a channel that is signaled after an upload that may have changed the alarms.
 func (d *Database) AlarmsChanged() <-chan struct{} { return d.alarms.changed }
 
-// Alarms returns those of the last upload, or of a later commit. It needs [Config].Alarms. An error is a fault of the
-// local copy, or comes from ctx.
+// Alarms returns those of the last upload, or of a later commit. Without [Config].Alarms, it knows none before the first
+// upload. An error is a fault of the local copy, or comes from ctx.
 func (d *Database) Alarms(ctx context.Context) (Alarms, error) {
 	ctx, cancel := context.WithTimeout(ctx, d.manager.config.Timeout)
 	defer cancel()
@@ -87,10 +78,30 @@ func (d *Database) NextStart() (at time.Time, ok bool) {
 	return time.Time{}, d.isStoring() && (d.alarms.existed || d.alarms.wasWoken || d.copy.AlarmsEverChanged())
 }
 
+// Stored returns the version of the last upload.
+func (d *Database) Stored() Version {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if len(d.chain) == 0 {
+		return Version{}
+	}
+	return d.chain[len(d.chain)-1].Version
+}
+
 // noteUpload is rule 1.
 func (d *Database) noteUpload() error {
-	if !d.manager.config.Alarms || d.alarms.isNoted || !d.copy.AlarmsEverChanged() {
+	m := d.manager
+	if d.alarms.isNoted || !d.copy.AlarmsEverChanged() {
 		return nil
+	}
+	if !m.config.Alarms {
+		if a, _ := d.Alarms(d.usable); !a.Exists { // most services have no alarms, and must not fail for them
+			return nil
+		}
+		if !m.hasWarnedOfAlarms.Swap(true) {
+			d.log.Warn("the database has the table " + local.AlarmTable + ", but this proxy has no --alarm, so it delivers no alarm")
+		}
+		d.PlanStart(firstStart)
 	}
 	d.alarms.isNoted = true
 	return d.retry(func(ctx context.Context) error { return d.tenant.putNote(ctx, d.lease, time.Time{}) })
@@ -130,18 +141,6 @@ func (d *Database) settleNotes() {
 	err := d.tryAtClose(func(ctx context.Context) error { return d.tenant.settleNotes(ctx, d.lease, a.next) })
 	if err != nil && d.lease.Held() {
 		d.log.Warn("cannot store the time of the next alarm, so the tenant will start again soon", "error", err)
-	}
-}
-
-// warnOfAlarms is for a manager without [Config].Alarms.
-func (d *Database) warnOfAlarms() {
-	m := d.manager
-	if m.config.Alarms || !d.alarms.isWatched || m.hasWarnedOfAlarms.Load() {
-		return
-	}
-	if a, _ := d.Alarms(d.usable); a.Exists && !m.hasWarnedOfAlarms.Swap(true) {
-		d.log.Warn("the database has the table " + local.AlarmTable + ", but this proxy has no --alarm, so it delivers no alarm, " +
-			"and one that is set here does not wake its tenant")
 	}
 }
 

@@ -47,31 +47,104 @@ func TestAlarmsTakeTimesAsSQLiteWritesThem(t *testing.T) {
 			o.exec("DELETE FROM leasenode_alarms; INSERT INTO leasenode_alarms VALUES (1, " + value + "), (2, NULL)")
 			require.Equal(t, Alarms{Exists: true, Times: []int64{want + offset}}, o.alarms(), value)
 		}
-		for _, value := range []string{"'tomorrow'", "''", "'now'", "X'31'", "1800005400000000", "'15/01/2027'", "'2027-13-01'"} {
+		for _, value := range []string{"'tomorrow'", "''", "'now'", "X'31'", "1800005400000000", "'15/01/2027'", "'2027-13-01'", "'2027-01-15 09:30:00 +0000 UTC'"} {
 			o.exec("DELETE FROM leasenode_alarms; INSERT INTO leasenode_alarms VALUES (1, " + value + "), (2, " + when + ")")
 			a := o.alarms()
-			require.Equal(t, []int64{want}, a.Times, value)
+			require.Equal(t, []int64{local.UnreadableTime, want}, a.Times, value)
 			require.ErrorContains(t, a.Problem, "leasenode_alarms.at is "+value, value)
 		}
 		o.exec("ALTER TABLE leasenode_alarms RENAME at TO due")
 		require.ErrorContains(t, o.alarms().Problem, "no such column: at")
+		require.Equal(t, []int64{local.UnreadableTime}, o.alarms().Times)
 		o.exec("DROP TABLE leasenode_alarms")
 		require.Zero(t, o.alarms())
+
+		for _, name := range []string{"LeasenodeAlarms", "notes_leasenodealarm", "leasenode_alarms's"} {
+			o.exec(fmt.Sprintf("CREATE TABLE %q (at)", name))
+			require.ErrorContains(t, o.alarms().Problem, name)
+			require.Empty(t, o.alarms().Times)
+			o.exec(fmt.Sprintf("INSERT INTO %q VALUES (2e9)", name))
+			require.Equal(t, []int64{local.UnreadableTime}, o.alarms().Times)
+			o.exec("CREATE TABLE leasenode_alarms (at)")
+			require.Equal(t, Alarms{Exists: true}, o.alarms())
+			o.exec(fmt.Sprintf("DROP TABLE leasenode_alarms; DROP TABLE %q", name))
+		}
 	})
 }
 
 func TestAlarmsAreLimitedToTheEarliest(t *testing.T) {
 	onFakeClock(t, func(t *testing.T) {
 		o := newSerialService(t).replica(withAlarms).start(acme)
-		o.exec(`CREATE TABLE leasenode_alarms AS WITH RECURSIVE n(at) AS (SELECT 2e9 + ? UNION ALL SELECT at - 1 FROM n WHERE at > 2e9)
+		o.exec(`CREATE TABLE leasenode_alarms AS WITH RECURSIVE n(at) AS (SELECT 9e8 + ? UNION ALL SELECT at - 1 FROM n WHERE at > 9e8)
 		SELECT at FROM n`, local.MaxAlarms+10)
 		times := o.alarms().Times
 		require.Len(t, times, local.MaxAlarms)
-		require.EqualValues(t, 2e12+1, times[0])
+		require.EqualValues(t, 9e11+1, times[0])
 
 		// A handler that does a few of them per call must not seem to fail.
-		o.exec("UPDATE leasenode_alarms SET at = 2e9 WHERE rowid > 1")
+		o.exec("UPDATE leasenode_alarms SET at = 9e8 WHERE rowid > 1")
 		require.Len(t, o.alarms().Times, local.MaxAlarms+10)
+	})
+}
+
+// One row is due each second, in a unit that takes turns. As time passes, all due rows and the next must be known.
+func TestPendingAlarmsAreReadOnlyAsTheyComeNear(t *testing.T) {
+	const rows = 1200
+	for name, setUp := range map[string]string{
+		"no index":    "SELECT 1",
+		"index":       "CREATE INDEX i ON leasenode_alarms (AT, id)",
+		"index, text": "CREATE INDEX i ON leasenode_alarms (at); UPDATE leasenode_alarms SET at = datetime(at, 'auto', '+9 hours') || '+09:00' WHERE id % 6 = 0",
+	} {
+		t.Run(name, func(t *testing.T) {
+			onFakeClock(t, func(t *testing.T) {
+				o := newSerialService(t).replica(withAlarms).start(acme)
+				began := time.Now()
+				o.exec(`CREATE TABLE leasenode_alarms AS WITH RECURSIVE n(id) AS (SELECT ?2 UNION ALL SELECT id - 1 FROM n WHERE id > 1)
+					SELECT id, CASE id % 3 WHEN 0 THEN ?1 + id WHEN 1 THEN 1000 * (?1 + id) ELSE julianday(?1 + id, 'unixepoch') END AS at
+					FROM n`, began.Unix(), rows)
+				o.exec(setUp)
+				for _, second := range []int{0, 50, 190, 200, 400} {
+					time.Sleep(time.Until(began.Add(time.Duration(second)*time.Second + 500*time.Millisecond)))
+					times := o.alarms().Times
+					require.Less(t, len(times), second+200)
+					for i := range second + 1 {
+						require.Equal(t, began.UnixMilli()+int64(i+1)*1000+1, times[i], "second %d", second)
+					}
+				}
+				o.exec("INSERT INTO leasenode_alarms VALUES (0, 1800005400000000)")
+				require.EqualValues(t, local.UnreadableTime, o.alarms().Times[0])
+			})
+		})
+	}
+}
+
+// Its owner has no --alarm, and stops or dies.
+func TestAlarmHasANoteWhoeverStoresIt(t *testing.T) {
+	onFakeClock(t, func(t *testing.T) {
+		r := newSerialService(t).replica()
+		notes := func() (times []int64) {
+			all, err := r.config.Store.tenant(acme).listNotes(t.Context())
+			require.NoError(t, err)
+			for _, n := range all {
+				times = append(times, max(0, n.At.UnixMilli()))
+			}
+			return times
+		}
+		r.start(acme).write("a").stop()
+		require.NoDirExists(t, filepath.Join(r.dir, alarmsDir))
+
+		o := r.start(acme).write("b")
+		o.exec("CREATE TABLE leasenode_alarms AS SELECT 2e9 AS at")
+		o.flush()
+		require.Equal(t, []int64{0}, notes())
+		o.stop()
+		require.Equal(t, []int64{2e12 + 1}, notes())
+		r.start(acme).stop()
+		require.Equal(t, []int64{2e12 + 1}, notes(), "an owner that only reads leaves it")
+		o = r.start(acme)
+		o.exec("DELETE FROM leasenode_alarms")
+		o.stop()
+		require.Empty(t, notes())
 	})
 }
 
@@ -128,14 +201,14 @@ func TestAlarmsDoNotCountAsAUseOfTheDatabase(t *testing.T) {
 	})
 }
 
-// A proxy without alarms has stored the row.
+// An earlier version has stored the row without a note.
 func TestCommandThatChangesNothingAddsAMissingNote(t *testing.T) {
 	onFakeClock(t, func(t *testing.T) {
 		r := newSerialService(t).replica()
 		o := r.start(acme)
 		o.exec("CREATE TABLE leasenode_alarms AS SELECT 2e9 AS at")
 		o.stop()
-		require.NoDirExists(t, filepath.Join(r.dir, alarmsDir))
+		require.NoError(t, os.RemoveAll(filepath.Join(r.dir, alarmsDir)))
 		for range 2 {
 			e, err := r.config.Store.BeginEdit(t.Context(), r.acquire(acme))
 			require.NoError(t, err)

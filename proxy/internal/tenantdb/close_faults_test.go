@@ -42,7 +42,7 @@ const (
 func (r *replica) startWithAlarm() owner {
 	start := func() owner {
 		o := r.start(acme)
-		o.PlanStart(func(a Alarms) time.Time { at, _ := firstStart(a); return at })
+		o.PlanStart(firstStart)
 		return o
 	}
 	o := start()

@@ -117,7 +117,7 @@ func (s *Store) List(ctx context.Context, floors Floors, visit func(Summary) err
 	err = s.listNotes(ctx, func(t tenant, all notes) {
 		_, valid := all.split(floors.of(t.key))
 		if first, found := valid.first(); found {
-			starts[maphash.String(seed, t.key)] = first.At.UTC()
+			starts[maphash.String(seed, t.key)] = first.knownTime().UTC()
 		}
 	})
 	if err != nil {

@@ -9,10 +9,13 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/catalog"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb/internal/local"
 )
 
 // A "note" is an empty object that says when to start a tenant that has no owner. Two rules ensure that a stored alarm
@@ -34,6 +37,14 @@ type Note struct {
 
 	name  string
 	epoch catalog.Epoch
+}
+
+// knownTime is like At, but also zero for an alarm whose time cannot be read.
+func (n Note) knownTime() time.Time {
+	if n.At.UnixMilli() == local.UnreadableTime {
+		return time.Time{}
+	}
+	return n.At
 }
 
 func (t tenant) noteName(epoch catalog.Epoch, at time.Time) string {
@@ -142,19 +153,18 @@ func (t tenant) settleNotes(ctx context.Context, held *holder.Lease, at time.Tim
 	return t.store.objects.Delete(ctx, others)
 }
 
-// firstStart returns when a tenant with those alarms must start. ok is false if it need not. A table with a problem needs
-// a start now, at which the proxy reports it.
-func firstStart(a Alarms) (at time.Time, ok bool) {
-	if a.Problem == nil && len(a.Times) > 0 {
-		at = time.UnixMilli(a.Times[0])
+// firstStart returns when a tenant with those alarms must start, or zero if it need not.
+func firstStart(a Alarms) time.Time {
+	if len(a.Times) == 0 {
+		return time.Time{}
 	}
-	return at, a.Problem != nil || len(a.Times) > 0
+	return time.UnixMilli(a.Times[0])
 }
 
 // withNote runs the only upload of an import or a command, which leads to those alarms.
 func (t tenant) withNote(ctx context.Context, held *holder.Lease, a Alarms, upload func() error) error {
-	at, isNeeded := firstStart(a)
-	if isNeeded {
+	at := firstStart(a)
+	if !at.IsZero() {
 		if err := t.putNote(ctx, held, at); err != nil {
 			return err
 		}
@@ -162,16 +172,16 @@ func (t tenant) withNote(ctx context.Context, held *holder.Lease, a Alarms, uplo
 	if err := upload(); err != nil {
 		return err
 	}
-	if a.Exists && a.Problem == nil {
+	if a.Exists {
 		_ = t.settleNotes(ctx, held, at) // another note only starts the tenant once too often
 	}
 	return nil
 }
 
-// ensureNote is for a command that has changed nothing. It adds the note that a proxy without alarms has not stored.
+// ensureNote is for a command that has changed nothing. It adds a note that the store lacks.
 func (t tenant) ensureNote(ctx context.Context, held *holder.Lease, a Alarms) error {
-	at, isNeeded := firstStart(a)
-	if !isNeeded {
+	at := firstStart(a)
+	if at.IsZero() {
 		return nil
 	}
 	all, err := t.listNotes(ctx)
@@ -182,6 +192,28 @@ func (t tenant) ensureNote(ctx context.Context, held *holder.Lease, a Alarms) er
 	return t.putNote(ctx, held, at)
 }
 
+// noteAll has each tenant of an adopted store start once if the service uses alarms, because a copy can lack notes.
+func (s *Store) noteAll(ctx context.Context, cluster Cluster, tenants map[string]stored) error {
+	waker, err := cluster.Get(ctx, lease.GetRequest{Key: WakerKey(s.service)})
+	if err != nil {
+		return err
+	}
+	usesAlarms := waker.Record.Epoch > 0
+	err = s.listNotes(ctx, func(tenant, notes) { usesAlarms = true })
+	if err != nil && !objects.IsDenied(err) { // under such a policy, there are no notes
+		return err
+	}
+	if !usesAlarms {
+		return nil
+	}
+	puts, ctx := errgroup.WithContext(ctx)
+	puts.SetLimit(maxHeaderReads)
+	for key, t := range tenants {
+		puts.Go(func() error { return s.putBytes(ctx, s.tenant(key).noteName(t.newest, time.Time{}), nil) })
+	}
+	return puts.Wait()
+}
+
 // ScanNotes visits the first note of each tenant, by its key of the form SERVICE/KEY. It sends one request per 1,000.
 func (m *Manager) ScanNotes(ctx context.Context, visit func(key string, first Note)) error {
 	return m.config.Store.listNotes(m.withRetryLimit(ctx), func(t tenant, all notes) {
@@ -190,7 +222,7 @@ func (m *Manager) ScanNotes(ctx context.Context, visit func(key string, first No
 			m.forgotten.requeue(t.key)
 		}
 		if first, found := valid.first(); found {
-			visit(t.key, first)
+			visit(t.key, Note{At: first.knownTime()})
 		}
 	})
 }

@@ -53,6 +53,7 @@ type Copy struct {
 	unused       activity // before the application has read anything
 	used         atomic.Bool
 	alarmChanges alarmChanges
+	alarmReader  alarmReader
 	walFileBytes atomic.Int64 // when last seen
 
 	// capturing is a mutex for the next fields. Its holder may sleep, which a simulation allows only with a channel.
