@@ -29,10 +29,10 @@ const (
 	healthyLatenessMax = 500 * time.Millisecond
 	lostLatenessMax    = defaultTTL + 2*time.Second
 
-	// Each of the bystanders, which have no alarms, waits for bystanderPause between its requests. Their numbers are
-	// negative.
-	bystanders     = 8
-	bystanderPause = 60 * time.Millisecond
+	// crowdLatenessMax applies to crowdTenants beside light traffic.
+	crowdLatenessMax = 150 * time.Second
+	// busyShare is the number of tenants in a crowd for each that is due beside heavy traffic.
+	busyShare = 5
 
 	// pilotShare is the number of tenants in a crowd for each that is created first, to estimate how long all will take.
 	pilotShare = 25
@@ -45,6 +45,15 @@ const (
 	openDatabases = "leasenode_proxy_sqlite_databases"
 	pollInterval  = 250 * time.Millisecond
 )
+
+// bystanding is the traffic of the bystanders, which have no alarms and negative numbers.
+type bystanding struct {
+	bystanders int
+	pause      time.Duration // between the requests of each, on average
+}
+
+func lightTraffic() bystanding { return bystanding{bystanders: 8, pause: 60 * time.Millisecond} }
+func heavyTraffic() bystanding { return bystanding{bystanders: 64, pause: time.Millisecond} }
 
 // healthyAlarms measures the lateness of alarms that are due one after another.
 func (t *sqliteTrial) healthyAlarms(ctx context.Context) error {
@@ -101,7 +110,7 @@ func (t *sqliteTrial) lostAlarms(ctx context.Context) error {
 		return err
 	}
 	survivors := s.without(0)
-	load, err := survivors.startBystanders(ctx)
+	load, err := survivors.startBystanders(ctx, lightTraffic())
 	if err != nil {
 		return err
 	}
@@ -128,35 +137,57 @@ func (s *service) without(i int) *service {
 	}
 }
 
-// crowdAlarms measures how many sleeping tenants that are due together affect the requests of others. It has one
-// replica, because a proxy paces itself as if it had the machine's processors to itself.
+// crowdAlarms measures how soon many sleeping tenants that are due together get their alarms.
 func (t *sqliteTrial) crowdAlarms(ctx context.Context) error {
 	const column = "due together"
+	err := t.measureCrowd(ctx, column, t.scale.alarmTenants, lightTraffic(), time.Hour)
+	if err == nil && t.scale.alarmTenants == crowdTenants {
+		t.results.require(column+lastAlarm, atMost(crowdLatenessMax.Seconds()))
+	}
+	return err
+}
+
+// busyAlarms measures how such tenants affect the requests of others, which need the whole machine.
+func (t *sqliteTrial) busyAlarms(ctx context.Context) error {
+	const column = "heavy traffic"
+	err := t.measureCrowd(ctx, column, max(1, t.scale.alarmTenants/busyShare), heavyTraffic(), 2*t.scale.alarmBaseline)
+	if err == nil && t.scale.alarmTenants >= crowdTenants {
+		t.results.require(column+relativeLatency, atMost(2))
+	}
+	return err
+}
+
+// measureCrowd has one replica, which shares the machine with no other. The traffic ends with the alarms, or after limit.
+func (t *sqliteTrial) measureCrowd(ctx context.Context, column string, count int, others bystanding, limit time.Duration) error {
 	s, err := t.startService(ctx, withAlarms, "--idle-timeout=500ms")
 	if err != nil {
 		return err
 	}
-	tenants := numbers(0, t.scale.alarmTenants)
+	tenants := numbers(0, count)
 	due, err := t.armCrowd(ctx, s, tenants)
 	if err != nil {
 		return err
 	}
 	wakeup.Sleep(ctx, time.Until(due)-t.scale.alarmBaseline)
-	load, err := s.startBystanders(ctx)
+	load, err := s.startBystanders(ctx, others)
 	if err != nil {
 		return err
 	}
 	defer load.stop()
 	t.results.sanityCheck("seconds of the baseline", time.Until(due).Seconds(), atLeast(t.scale.alarmBaseline.Seconds()/2))
-	if err := t.checkOpenBefore(ctx, s, due, exactly(bystanders)); err != nil {
+	if err := t.checkOpenBefore(ctx, s, due, exactly(float64(others.bystanders))); err != nil {
 		return err
 	}
 	before := load.take()
-	if err := s.awaitTotal(ctx, alarmsDone, atLeast(float64(len(tenants)))); err != nil {
+	limited, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	_ = s.awaitTotal(limited, alarmsDone, atLeast(float64(count))) // the next call has any error but the limit's
+	during, period := load.take(), time.Since(due)
+	done, err := s.total(ctx, alarmsDone)
+	load.stop()
+	if err := errors.Join(err, s.awaitTotal(ctx, alarmsDone, atLeast(float64(count)))); err != nil {
 		return err
 	}
-	during := load.take()
-	load.stop()
 	t.logf("delivered after %v; p99 from %.1f to %.1f ms", time.Since(due), before.quantile(0.99), during.quantile(0.99))
 
 	err = t.recordAlarms(ctx, s, column, tenants)
@@ -168,11 +199,9 @@ func (t *sqliteTrial) crowdAlarms(ctx context.Context) error {
 		t.results.record(column+", p99 of their reads alone "+period.name+", ms", latencies{reads: period.reads}.quantile(0.99))
 		t.results.record(column+", longest other request "+period.name+", ms", period.quantile(1))
 	}
-	const relative = column + ", p99 of other requests relative to before"
-	t.results.record(relative, during.quantile(0.99)/before.quantile(0.99))
-	if len(tenants) >= crowdTenants { // with few, it only shows the burst that the proxy allows for a lost host
-		t.results.require(relative, atMost(2))
-	}
+	t.results.record(column+relativeLatency, during.quantile(0.99)/before.quantile(0.99))
+	t.results.record(column+", other requests per second during", float64(len(during.reads)+len(during.writes))/period.Seconds())
+	t.results.record(column+", alarms per second during", done/period.Seconds())
 	t.results.check(column+", failed requests", float64(before.failed+during.failed), exactly(0))
 	return err
 }
@@ -262,8 +291,11 @@ func (s *service) armAll(ctx context.Context, tenants []int, at time.Time) error
 	return each(len(tenants), func(i int) error { return s.arm(ctx, tenants[i], at) })
 }
 
-// lastAlarm follows a column in the name of a figure.
-const lastAlarm = ", greatest lateness, s"
+// These follow a column in the name of a figure.
+const (
+	lastAlarm       = ", greatest lateness, s"
+	relativeLatency = ", p99 of other requests relative to before"
+)
 
 // recordAlarms reads from each tenant's database what its alarm has done.
 func (t *sqliteTrial) recordAlarms(ctx context.Context, s *service, column string, tenants []int) error {
@@ -335,21 +367,21 @@ type bystanderLoad struct {
 }
 
 // startBystanders creates those tenants, and has each read and write in turn. The caller must call stop.
-func (s *service) startBystanders(ctx context.Context) (*bystanderLoad, error) {
+func (s *service) startBystanders(ctx context.Context, t bystanding) (*bystanderLoad, error) {
 	send := func(i, rows int) error {
 		_, err := s.query(ctx, query{proxy: i % len(s.started()), tenant: -1 - i, insert: rows})
 		return err
 	}
-	if err := each(bystanders, func(i int) error { return send(i, 1) }); err != nil {
+	if err := each(t.bystanders, func(i int) error { return send(i, 1) }); err != nil {
 		return nil, err
 	}
 	sending, cancel := context.WithCancel(ctx)
 	var clients sync.WaitGroup
 	l := &bystanderLoad{stop: func() { cancel(); clients.Wait() }}
-	for i := range bystanders {
+	for i := range t.bystanders {
 		clients.Go(func() {
 			// A random pause keeps the callers from falling into step.
-			for rows := 0; wakeup.Sleep(sending, bystanderPause/2+rand.N(bystanderPause)); rows = 1 - rows {
+			for rows := 0; wakeup.Sleep(sending, t.pause/2+rand.N(t.pause)); rows = 1 - rows {
 				began := time.Now()
 				err := send(i, rows)
 				l.add(rows, time.Since(began), err)
