@@ -154,7 +154,8 @@ func TestAdoptionByAnotherClusterFailsAndCanBeRepeatedAfterAnyFailure(t *testing
 		store := s.store(Location{s.dir, "notes"})
 		require.NoError(t, s.bind(store))
 		require.Greater(t, store.bound.Generation, uint64(1))
-		require.Equal(t, stored, s.tenantObjects())
+		isRemark := func(name string) bool { return strings.HasPrefix(name, incompleteDir) }
+		require.Equal(t, stored, slices.DeleteFunc(s.tenantObjects(), isRemark))
 	})
 }
 

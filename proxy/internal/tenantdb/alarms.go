@@ -95,10 +95,11 @@ func (d *Database) noteUpload() error {
 		return nil
 	}
 	if !m.config.Alarms {
-		if a, _ := d.Alarms(d.usable); !a.Exists { // most services have no alarms, and must not fail for them
+		a, err := d.Alarms(d.usable)
+		if err == nil && !a.Exists { // most services have no alarms, and must not pay for them
 			return nil
 		}
-		if !m.hasWarnedOfAlarms.Swap(true) {
+		if a.Exists && !m.hasWarnedOfAlarms.Swap(true) {
 			d.log.Warn("the database has the table " + local.AlarmTable + ", but this proxy has no --alarm, so it delivers no alarm")
 		}
 		d.PlanStart(firstStart)

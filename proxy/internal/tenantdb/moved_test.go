@@ -98,7 +98,7 @@ func TestAdoptionMarksTheFormerStoreBeforeItBindsTheNewOne(t *testing.T) {
 		s := newSerialService(t)
 		s.replica().start(acme).write("a").stop()
 		store := s.store(Location{s.copyStore(), "notes"})
-		store.objects.Store = &crashingStore{Store: store.objects.Store, successes: 1}
+		store.objects.Store = &crashingStore{Store: store.objects.Store, successes: 2}
 		require.ErrorIs(t, s.adopt(store), errCrashed)
 		_, err := s.export(time.Time{})
 		require.ErrorContains(t, err, "has moved")

@@ -1,7 +1,9 @@
 package tenantdb
 
 import (
+	"cmp"
 	"context"
+	"crypto/rand"
 	"fmt"
 	"path"
 	"slices"
@@ -192,26 +194,36 @@ func (t tenant) ensureNote(ctx context.Context, held *holder.Lease, a Alarms) er
 	return t.putNote(ctx, held, at)
 }
 
-// noteAll has each tenant of an adopted store start once if the service uses alarms, because a copy can lack notes.
-func (s *Store) noteAll(ctx context.Context, cluster Cluster, tenants map[string]stored) error {
-	waker, err := cluster.Get(ctx, lease.GetRequest{Key: WakerKey(s.service)})
-	if err != nil {
-		return err
-	}
-	usesAlarms := waker.Record.Epoch > 0
-	err = s.listNotes(ctx, func(tenant, notes) { usesAlarms = true })
-	if err != nil && !objects.IsDenied(err) { // under such a policy, there are no notes
-		return err
-	}
-	if !usesAlarms {
+// incompleteDir has an empty object for each adoption whose tenants have not been noted since. The store may be a copy,
+// which can lack notes. A service without alarms thus gets one object, and not one for each tenant.
+const incompleteDir = alarmsDir + "/incomplete"
+
+func (s *Store) distrustNotes(ctx context.Context) error {
+	err := s.putBytes(ctx, incompleteDir+"/"+rand.Text(), nil)
+	if objects.IsDenied(err) { // no alarm is stored under such a policy
 		return nil
 	}
-	puts, ctx := errgroup.WithContext(ctx)
-	puts.SetLimit(maxHeaderReads)
-	for key, t := range tenants {
-		puts.Go(func() error { return s.putBytes(ctx, s.tenant(key).noteName(t.newest, time.Time{}), nil) })
+	return err
+}
+
+// RepairNotes has each tenant start once, unless that has been done since the store's last adoption.
+func (m *Manager) RepairNotes(ctx context.Context) error {
+	s, ctx := m.config.Store, m.withRetryLimit(ctx)
+	var adoptions, names []string
+	err := s.objects.List(ctx, incompleteDir, func(o objects.Object) { adoptions = append(adoptions, o.Name) })
+	if err != nil || adoptions == nil {
+		return err
 	}
-	return puts.Wait()
+	puts, putting := errgroup.WithContext(ctx)
+	puts.SetLimit(maxHeaderReads)
+	err = s.listTenants(ctx, Floors{}, func(t tenant, l listing) { names = append(names, t.noteName(l.Epoch(), time.Time{})) })
+	for _, name := range names {
+		puts.Go(func() error { return s.putBytes(putting, name, nil) })
+	}
+	if err := cmp.Or(puts.Wait(), err); err != nil {
+		return err
+	}
+	return s.objects.Delete(ctx, adoptions)
 }
 
 // ScanNotes visits the first note of each tenant, by its key of the form SERVICE/KEY. It sends one request per 1,000.
