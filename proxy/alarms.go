@@ -28,12 +28,11 @@ func (p *proxy) newAlarms() *alarm.Service {
 		Service: p.Service, Path: p.Alarm,
 		CallTimeout: p.HangTimeout, StartTimeout: p.routeTimeout(), ClusterTimeout: p.clusterTimeout(),
 		Cluster: p.cluster, Holder: timing, Clock: p.system.clock, Log: p.Log, Metrics: p.metrics,
-		Pace: pace.NewBackground(func(ctx context.Context) {
-			if run := p.app.Load(); run != nil {
-				run.AwaitHealthy(ctx)
-			}
+		Pace: pace.NewBackground(func(ctx context.Context) bool {
+			run := p.app.Load()
+			return run != nil && run.Probe(ctx)
 		}),
-		Suspended: p.quarantine.suspension,
+		Suspended: p.quarantine.suspension, LongestSuspended: p.quarantine.longestSuspended,
 		Fit: func() alarm.Replica {
 			inst := p.current.Load()
 			if inst == nil || inst.ended() || !p.health.current.Load().TakesKeys {

@@ -424,11 +424,10 @@ func TestAlarmRingsAfterAnotherClusterHasAdoptedTheStore(t *testing.T) {
 func TestAlarmRingsAfterACopyWithoutItsNoteWasAdopted(t *testing.T) {
 	simulateAlarms(t, func(s *notesService) {
 		former := s.start()
-		former.arm("early", "a", time.Minute)
 		at := former.arm("late", "a", time.Minute)
 		former.loseHost()
 		direct := &faultyStore{memoryStore: s.objects}
-		require.NoError(s, direct.Delete(s.Context(), slices.DeleteFunc(s.notes(), func(n string) bool { return !strings.Contains(n, "late") })))
+		require.NoError(s, direct.Delete(s.Context(), s.notes()))
 
 		s.memory = leasetest.NewMemory(s.clock)
 		store := tenantdb.NewStore(direct, s.config.Service)
@@ -436,6 +435,7 @@ func TestAlarmRingsAfterACopyWithoutItsNoteWasAdopted(t *testing.T) {
 		require.NoError(s, err)
 		s.start()
 		s.requireRing("late", at, onTime)
+		require.NotContains(s, strings.Join(s.notes(), " "), "incomplete")
 	})
 }
 
@@ -490,7 +490,10 @@ func TestAlarmThatCrashesTheApplicationWaitsEverLonger(t *testing.T) {
 		for i, want := range []float64{30, 60, 120} {
 			require.InDelta(s, want+1, rings[i+1].at.Sub(rings[i].at).Seconds(), 1)
 		}
+		require.Regexp(s, `\nleasenode_proxy_alarm_overdue_seconds 2[45]\d\b`, replicas[0].get(":81/metrics"))
 		replicas[0].sql("k", "DELETE FROM leasenode_alarms; DELETE FROM armed") // the tenant can cancel it meanwhile
+		time.Sleep(5 * time.Minute)
+		require.Contains(s, replicas[0].get(":81/metrics"), "\nleasenode_proxy_alarm_overdue_seconds 0\n")
 	})
 }
 
@@ -596,6 +599,63 @@ func TestApplicationWithFourWorkersServesDuringSlowAlarms(t *testing.T) {
 		require.Less(s, waited, 10*time.Second)
 		for i := range tenants {
 			require.Len(s, s.ringsOf(fmt.Sprint("t", i)), 1)
+		}
+	})
+}
+
+func TestSlowAlarmDelaysNoOtherWhateverTheHealthCheckDoes(t *testing.T) {
+	for name, check := range map[string]func(http.ResponseWriter){
+		"fails":   func(w http.ResponseWriter) { w.WriteHeader(http.StatusServiceUnavailable) },
+		"is slow": func(http.ResponseWriter) { time.Sleep(600 * time.Millisecond) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulateAlarms(t, func(s *notesService) {
+				s.config.Health, s.config.HangTimeout, s.config.IdleTimeout = "/healthz", time.Minute, time.Hour
+				var isArmed atomic.Bool
+				r := s.startBehind(func(_ *notesApp, w http.ResponseWriter, request *http.Request) {
+					if request.URL.Path == "/healthz" && isArmed.Load() {
+						check(w)
+					} else if request.URL.Path == "/alarm" && request.Header.Get("Leasenode-Key") == "slow" {
+						time.Sleep(30 * time.Second)
+					}
+				})
+				r.arm("slow", "a", 5*time.Second)
+				at := time.Now().Add(7 * time.Second)
+				for i := range 10 {
+					r.arm(fmt.Sprint("t", i), "a", time.Until(at))
+				}
+				isArmed.Store(true)
+				defer isArmed.Store(false)
+				for i := range 10 {
+					s.requireRing(fmt.Sprint("t", i), at, 2*time.Second)
+				}
+			})
+		})
+	}
+}
+
+func TestTenantThatWaitsForItsCallStartsOnce(t *testing.T) {
+	simulateAlarms(t, func(s *notesService) {
+		s.config.IdleTimeout, s.config.HangTimeout = 10*time.Second, time.Minute
+		worker := make(chan struct{}, 1)
+		r := s.startBehind(func(_ *notesApp, _ http.ResponseWriter, request *http.Request) {
+			worker <- struct{}{}
+			if request.URL.Path == "/alarm" {
+				time.Sleep(8 * time.Second)
+			}
+			<-worker
+		})
+		const tenants = 6
+		at := time.Now().Add(30 * time.Second)
+		for i := range tenants {
+			r.arm(fmt.Sprint("t", i), "a", time.Until(at))
+		}
+		time.Sleep(time.Until(at) + tenants*9*time.Second)
+		for i := range tenants {
+			require.Len(s, s.ringsOf(fmt.Sprint("t", i)), 1)
+			current, err := s.memory.Get(s.Context(), lease.GetRequest{Key: fmt.Sprint("tenants/t", i)})
+			require.NoError(s, err)
+			require.EqualValues(s, 2, current.Record.Epoch)
 		}
 	})
 }

@@ -39,7 +39,9 @@ type Config struct {
 	// Pace admits starts and calls.
 	Pace *pace.Background
 	// Suspended returns for how long a key's alarms must wait, because the application has crashed.
-	Suspended func(key string) time.Duration
+	// LongestSuspended returns for how long any key's have been waiting so.
+	Suspended        func(key string) time.Duration
+	LongestSuspended func() time.Duration
 
 	Clock   lease.Clock
 	Log     *slog.Logger
@@ -71,6 +73,8 @@ type Route interface {
 type Service struct {
 	config Config
 	store  *tenantdb.Manager // set by Run
+
+	hasAllNotes bool // only wakerLoop uses it
 
 	checks   chan struct{} // a semaphore; see maxChecks
 	starting chan struct{} // a mutex, so that calls wait for their turn behind only one start
@@ -152,7 +156,7 @@ func (a *Service) overdue() (longest time.Duration) {
 	for _, first := range a.due {
 		longest = max(longest, now.Sub(first))
 	}
-	return max(0, longest)
+	return max(longest, a.config.LongestSuspended())
 }
 
 // sleepUntil waits for a time of day, or else for a signal. A zero time never comes. It may return early.

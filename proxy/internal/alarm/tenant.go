@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -151,7 +152,7 @@ func (c *caller) readStored(ctx context.Context, route Route) (Times, error) {
 
 // callWhenFree waits for a turn, and makes one call if that is still due.
 func (c *caller) callWhenFree(ctx context.Context) {
-	end := c.service.config.Pace.Begin(ctx)
+	end := c.awaitTurn(ctx)
 	if end == nil {
 		return
 	}
@@ -164,6 +165,22 @@ func (c *caller) callWhenFree(ctx context.Context) {
 	if !hasCalled {
 		wakeup.Sleep(ctx, retryInterval)
 	}
+}
+
+// awaitTurn keeps the tenant in use meanwhile, or it could stop, and would need another start.
+func (c *caller) awaitTurn(ctx context.Context) (end func()) {
+	var using sync.WaitGroup
+	defer using.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	using.Go(func() {
+		for wakeup.Sleep(ctx, time.Second) {
+			if route := c.enter(); route != nil {
+				route.Done()
+			}
+		}
+	})
+	return c.service.config.Pace.Begin(ctx)
 }
 
 // callIfDue reports whether it has made a call. It calls responded when the application has.

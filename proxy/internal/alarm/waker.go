@@ -1,6 +1,7 @@
 package alarm
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -229,8 +230,13 @@ func (a *Service) scanLoop(ctx context.Context) {
 }
 
 func (a *Service) scan(ctx context.Context) error {
+	var repairErr error
+	if !a.hasAllNotes {
+		repairErr = a.store.RepairNotes(ctx)
+		a.hasAllNotes = repairErr == nil
+	}
 	var unknownAt time.Time
-	return a.store.ScanNotes(ctx, func(key string, first tenantdb.Note) {
+	err := a.store.ScanNotes(ctx, func(key string, first tenantdb.Note) {
 		now, at := a.wall(), first.At
 		if at.IsZero() {
 			unknownAt = slices.MaxFunc([]time.Time{now, unknownAt.Add(unknownSpacing)}, time.Time.Compare)
@@ -240,4 +246,5 @@ func (a *Service) scan(ctx context.Context) error {
 			a.remind(Reminder{Key: key, At: at})
 		}
 	})
+	return cmp.Or(err, repairErr)
 }

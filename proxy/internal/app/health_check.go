@@ -144,6 +144,15 @@ func (a *Run) checkHealth(ctx context.Context) error {
 	return nil
 }
 
+// Probe sends a health check whose result does not count, and reports whether there is any response within
+// [Config.HangTimeout].
+func (a *Run) Probe(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, a.config.HangTimeout)
+	defer cancel()
+	_, err := a.sendCheck(ctx, a.upstreamForCheck())
+	return err == nil
+}
+
 // upstreamForCheck returns the connections on which to send a check. It prefers those of the current server,
 // because dialing through them detects that the application has restarted.
 func (a *Run) upstreamForCheck() *upstream {

@@ -10,8 +10,8 @@ const (
 	minQuarantine = 100 * time.Millisecond
 	// maxSuspension is the longest backoff of any alarm.
 	maxSuspension = 5 * time.Minute
-	// relapseTime is how soon after a suspension a crash counts as another one of the same alarm.
-	relapseTime = time.Minute
+	// RelapseTime is how soon after a suspension a crash counts as another one of the same alarm.
+	RelapseTime = time.Minute
 )
 
 // Quarantine returns how long no replica serves the keys that an application was starting when it crashed.
@@ -23,13 +23,10 @@ func Quarantine(suspects int) time.Duration {
 	return max(minQuarantine, share.Truncate(time.Millisecond))
 }
 
-// Suspension returns how long the alarms of a suspect wait. previous is the last such wait, which has ended that long ago,
-// or 0. The jitter, from 0 to 1, keeps several suspects from crashing together again, so that the innocent start over.
-func Suspension(suspects int, previous, ago time.Duration, jitter float64) time.Duration {
-	wait := 2 * Quarantine(suspects)
-	if ago < relapseTime {
-		wait = min(max(wait, 2*previous), maxSuspension)
-	}
+// Suspension returns how long the alarms of a suspect wait. previous is the last such wait if this is a relapse, or 0.
+// The jitter, from 0 to 1, keeps several suspects from crashing together again, so that the innocent start over.
+func Suspension(suspects int, previous time.Duration, jitter float64) time.Duration {
+	wait := min(2*max(Quarantine(suspects), previous), maxSuspension)
 	if suspects > 1 {
 		wait -= time.Duration(float64(wait) * jitter / 4)
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/leasenode/leasenode/internal/base/wakeup"
@@ -12,15 +13,15 @@ import (
 // Work that no client waits for, such as an alarm, competes with requests for the host's CPU and for the application's
 // workers. This process sees neither. But a trivial request, the "probe", waits for both as a client's does.
 //
-// So while any such work is running, more begins in rounds, each of which waits for a probe. Work that merely takes long
-// does not slow the probe, and so delays no other.
+// So more than one piece of such work runs only with a limit that a probe has set for a short time. Work that merely
+// takes long does not slow the probe, and so delays no other.
 
 const (
-	// settleTime lets the work of a round reach the application before the probe.
-	settleTime = 5 * time.Millisecond
+	// minRound lets the work of a round reach the application before the next probe.
+	minRound = 5 * time.Millisecond
 	// A round adds that part of what is running, and one more. An application with few workers thus gets no surplus.
 	growthDivisor = 4
-	// The next round waits yieldFactor times as long as the probe has queued, up to maxYield.
+	// A round waits yieldFactor times as long as its probe has queued, up to maxYield.
 	yieldFactor = 4
 	maxYield    = 250 * time.Millisecond
 	// A probe that has queued for longer than that has found all workers busy. One is then left free for ceilingFactor
@@ -31,24 +32,20 @@ const (
 
 // Background paces such work, first come, first served. It is safe for concurrent use.
 type Background struct {
-	probe func(context.Context)
-	ended chan struct{} // signaled at the end of any work
+	probe   func(context.Context) (hasResponse bool)
+	running atomic.Int64
+	ended   chan struct{} // signaled at the end of any work
 
 	// turn is a mutex for the next fields. Its holder is the first in line.
-	turn         chan struct{}
-	left         int           // of this round
-	fastest      time.Duration // of the probes, or 0
-	ceiling      int
-	ceilingUntil time.Time
-
-	mu       sync.Mutex
-	running  int
-	busy     context.Context // ends when nothing is running
-	markIdle context.CancelFunc
+	turn      chan struct{}
+	fastest   time.Duration // of the probes, or 0
+	limit     int64
+	until     time.Time // the limit's end
+	isCeiling bool
 }
 
-// NewBackground returns a pacer whose probe must return when it has a response, or its context ends.
-func NewBackground(probe func(context.Context)) *Background {
+// NewBackground returns a pacer whose probe must have a time limit, and return when its context ends.
+func NewBackground(probe func(context.Context) (hasResponse bool)) *Background {
 	return &Background{probe: probe, ended: make(chan struct{}, 1), turn: make(chan struct{}, 1)}
 }
 
@@ -60,68 +57,50 @@ func (b *Background) Begin(ctx context.Context) (end func()) {
 	case <-ctx.Done():
 		return nil
 	}
-	for ctx.Err() == nil {
-		switch running, busy := b.load(); {
-		case running == 0:
-			b.left = 0
-			return b.add()
-		case running >= b.ceiling && time.Now().Before(b.ceilingUntil):
-			waiting, cancel := context.WithDeadline(ctx, b.ceilingUntil)
-			wakeup.Await(waiting, b.ended)
-			cancel()
-		case b.left > 0:
-			b.left--
-			return b.add()
-		default:
-			b.awaitRound(ctx, busy)
-		}
+	hasRoom := (b.running.Load() == 0 && b.fastest > 0) || b.awaitRoom(ctx, b.limit, b.until)
+	for !hasRoom && ctx.Err() == nil {
+		b.beginRound(ctx)
+		hasRoom = b.running.Load() < b.limit || b.awaitRoom(ctx, b.limit, b.until)
 	}
-	return nil
-}
-
-// awaitRound sends the probe, unless the running work ends first.
-func (b *Background) awaitRound(ctx, busy context.Context) {
-	probing, cancel := context.WithCancel(ctx)
-	defer cancel()
-	unbind := context.AfterFunc(busy, cancel)
-	defer unbind()
-	if !wakeup.Sleep(probing, settleTime) {
-		return
+	if ctx.Err() != nil {
+		return nil
 	}
-	began := time.Now()
-	b.probe(probing)
-	took := time.Since(began)
-	running, _ := b.load() // the probe has had a worker beside that much
-	queued := max(0, took-b.fastest)
-	if probing.Err() == nil {
-		b.left, b.fastest = 1+running/growthDivisor, min(cmp.Or(b.fastest, took), took)
-	}
-	if queued > maxYield {
-		b.ceiling, b.ceilingUntil = max(1, running), time.Now().Add(min(ceilingFactor*queued, maxCeilingTime))
-	}
-	wakeup.Sleep(ctx, min(yieldFactor*queued, maxYield))
-}
-
-func (b *Background) load() (running int, busy context.Context) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.running, b.busy
-}
-
-func (b *Background) add() (end func()) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.running == 0 {
-		b.busy, b.markIdle = context.WithCancel(context.Background())
-	}
-	b.running++
+	b.running.Add(1)
 	return sync.OnceFunc(func() {
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		b.running--
-		if b.running == 0 {
-			b.markIdle()
-		}
+		b.running.Add(-1)
 		wakeup.Signal(b.ended)
 	})
+}
+
+// awaitRoom reports whether less than limit is running before the deadline.
+func (b *Background) awaitRoom(ctx context.Context, limit int64, deadline time.Time) bool {
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	for ctx.Err() == nil && b.running.Load() >= limit {
+		wakeup.Await(ctx, b.ended)
+	}
+	return ctx.Err() == nil
+}
+
+// beginRound sets the next limit. One without a probe follows each ceiling, so that no load stops all work.
+func (b *Background) beginRound(ctx context.Context) {
+	harmless := b.running.Load()
+	if !b.isCeiling {
+		began := time.Now()
+		hasResponse := b.probe(ctx)
+		took := max(1, time.Since(began))
+		if hasResponse {
+			b.fastest = min(cmp.Or(b.fastest, took), took)
+		}
+		switch queued := took - b.fastest; {
+		case queued > maxYield: // the probe has had a worker beside what is still running
+			b.limit = max(1, min(b.running.Load(), harmless-1))
+			b.until, b.isCeiling = time.Now().Add(min(ceilingFactor*queued, maxCeilingTime)), true
+			return
+		case queued > b.fastest:
+			b.awaitRoom(ctx, 1, time.Now().Add(min(yieldFactor*queued, maxYield)))
+			harmless = b.running.Load()
+		}
+	}
+	b.limit, b.until, b.isCeiling = harmless+1+harmless/growthDivisor, time.Now().Add(max(minRound, b.fastest)), false
 }

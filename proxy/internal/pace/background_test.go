@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/base/wakeup"
@@ -43,7 +44,10 @@ func burst(ctx context.Context, b *pace.Background, w workers, count int, mean t
 }
 
 func backgroundOf(w workers) *pace.Background {
-	return pace.NewBackground(func(ctx context.Context) { w.serve(ctx, time.Millisecond) })
+	return pace.NewBackground(func(ctx context.Context) bool {
+		w.serve(ctx, time.Millisecond)
+		return true
+	})
 }
 
 func TestSlowWorkDelaysNoOtherWhileThereAreWorkers(t *testing.T) {
@@ -84,24 +88,35 @@ func TestBackgroundYieldsToAQueueAndNotToASlowProbe(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := make(workers, 1000)
 		latency := 10 * time.Millisecond
-		b := pace.NewBackground(func(ctx context.Context) { wakeup.Sleep(ctx, latency) })
+		b := pace.NewBackground(func(ctx context.Context) bool { return wakeup.Sleep(ctx, latency) })
 		idle, _ := burst(t.Context(), b, w, 300, 100*time.Millisecond)
 		require.Less(t, idle, 3*time.Second)
-		latency *= 2
+		latency *= 3
 		loaded, _ := burst(t.Context(), b, w, 300, 100*time.Millisecond)
 		require.Greater(t, loaded, 5*idle)
 	})
 }
 
-func TestWaitForBackgroundEndsWithItsContextOrTheRunningWork(t *testing.T) {
+func TestBackgroundKeepsASingleWorkerBusy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := pace.NewBackground(func(ctx context.Context) { <-ctx.Done() })
-		time.AfterFunc(time.Minute, b.Begin(t.Context()))
+		w := make(workers, 1)
+		_, ended := burst(t.Context(), backgroundOf(w), w, 30, 70*time.Millisecond)
+		require.Less(t, ended, 30*80*time.Millisecond)
+	})
+}
+
+func TestWaitForBackgroundEndsWithItsContext(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := pace.NewBackground(func(ctx context.Context) bool { return wakeup.Sleep(ctx, time.Minute) })
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		require.Nil(t, b.Begin(ctx))
+		var waiters sync.WaitGroup
 		began := time.Now()
-		b.Begin(t.Context())()
-		require.Less(t, time.Since(began), time.Minute)
+		for range 2 {
+			waiters.Go(func() { assert.Nil(t, b.Begin(ctx)) })
+		}
+		waiters.Wait()
+		require.Equal(t, time.Second, time.Since(began))
+		require.NotNil(t, b.Begin(t.Context()))
 	})
 }
