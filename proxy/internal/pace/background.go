@@ -39,6 +39,7 @@ type Background struct {
 	// turn is a mutex for the next fields. Its holder is the first in line.
 	turn      chan struct{}
 	fastest   time.Duration // of the probes, or 0
+	backlog   time.Duration // how long recent probes have queued, up to maxYield
 	limit     int64
 	until     time.Time // the limit's end
 	isCeiling bool
@@ -92,13 +93,15 @@ func (b *Background) beginRound(ctx context.Context) {
 		if hasResponse {
 			b.fastest = min(cmp.Or(b.fastest, took), took)
 		}
-		switch queued := took - b.fastest; {
+		queued := took - b.fastest
+		b.backlog = min(max(queued, b.backlog/2), maxYield) // even on a busy host, some probes are lucky
+		switch {
 		case queued > maxYield: // the probe has had a worker beside what is still running
 			b.limit = max(1, min(b.running.Load(), harmless-1))
 			b.until, b.isCeiling = time.Now().Add(min(ceilingFactor*queued, maxCeilingTime)), true
 			return
-		case queued > b.fastest:
-			b.awaitRoom(ctx, 1, time.Now().Add(min(yieldFactor*queued, maxYield)))
+		case b.backlog > b.fastest:
+			b.awaitRoom(ctx, 1, time.Now().Add(min(yieldFactor*b.backlog, maxYield)))
 			harmless = b.running.Load()
 		}
 	}
