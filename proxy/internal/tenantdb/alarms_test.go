@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -65,8 +66,12 @@ func TestAlarmsTakeTimesAsSQLiteWritesThem(t *testing.T) {
 			require.Empty(t, o.alarms().Times)
 			o.exec(fmt.Sprintf("INSERT INTO %q VALUES (2e9)", name))
 			require.Equal(t, []int64{local.UnreadableTime}, o.alarms().Times)
-			o.exec("CREATE TABLE leasenode_alarms (at)")
-			require.Equal(t, Alarms{Exists: true}, o.alarms())
+			o.exec("CREATE TABLE leasenode_alarms AS SELECT 3e9 AS at")
+			if mayBeAnArchive := strings.HasSuffix(name, "'s"); mayBeAnArchive {
+				require.Equal(t, Alarms{Exists: true, Times: []int64{3e12 + 1}}, o.alarms())
+			} else {
+				require.Equal(t, []int64{local.UnreadableTime, 3e12 + 1}, o.alarms().Times)
+			}
 			o.exec(fmt.Sprintf("DROP TABLE leasenode_alarms; DROP TABLE %q", name))
 		}
 	})

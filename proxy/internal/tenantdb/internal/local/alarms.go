@@ -69,6 +69,11 @@ SELECT name, rootpage FROM sqlite_schema
 WHERE type IN ('table', 'view') AND replace(name, '_', '') LIKE '%leasenodealarm%'
 ORDER BY name = ?1 COLLATE NOCASE DESC, name LIMIT 1`
 
+// twinQuery finds such a table beside the right one. It is stricter, because an application may have an archive of alarms.
+const twinQuery = `
+SELECT name FROM sqlite_schema
+WHERE type = 'table' AND (name LIKE '%leasenodealarm' OR name LIKE '%leasenodealarms' OR name LIKE 'leasenode_alarm') LIMIT 1`
+
 // Alarms is the content of [AlarmTable].
 type Alarms struct {
 	Exists bool
@@ -227,7 +232,17 @@ func (w *alarmWatch) read(ctx context.Context, db *sql.DB, now int64) error {
 	case !strings.EqualFold(name, AlarmTable):
 		return w.readMisnamed(ctx, db, name)
 	}
+	if err := w.readTable(ctx, db, name, now); err != nil {
+		return err
+	}
+	err = db.QueryRowContext(ctx, twinQuery).Scan(&name)
+	if errors.Is(err, sql.ErrNoRows) {
+		return nil
+	}
+	return cmp.Or(err, w.readMisnamed(ctx, db, name))
+}
 
+func (w *alarmWatch) readTable(ctx context.Context, db *sql.DB, name string, now int64) error {
 	var usesIndex bool
 	if err := db.QueryRowContext(ctx, usesIndexQuery, name, maxPendingAlarms).Scan(&usesIndex); err != nil {
 		return cmp.Or(w.readPages(ctx, db, name), err)
@@ -251,9 +266,10 @@ func (w *alarmWatch) readMisnamed(ctx context.Context, db *sql.DB, name string) 
 	var hasRow bool
 	err := db.QueryRowContext(ctx, `SELECT EXISTS (SELECT 1 FROM main."`+strings.ReplaceAll(name, `"`, `""`)+`")`).Scan(&hasRow)
 	if hasRow {
-		w.alarms.Times = []int64{UnreadableTime}
+		w.alarms.Times = slices.Insert(w.alarms.Times, 0, UnreadableTime)
 	}
-	return cmp.Or(err, w.readPages(ctx, db, name))
+	w.pages = nil
+	return err
 }
 
 func (w *alarmWatch) readPages(ctx context.Context, db *sql.DB, table string) error {
