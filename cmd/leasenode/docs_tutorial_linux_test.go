@@ -45,7 +45,7 @@ class Receiver(http.server.BaseHTTPRequestHandler):
         sqlite3.connect("db", timeout=0, isolation_level=None).execute("PRAGMA user_version = 1")
         key, body = self.headers["Idempotency-Key"], self.rfile.read(int(self.headers["Content-Length"]))
         self.send_response_only(204 if key in taken else 500)
-        taken.setdefault(key, body.decode())
+        taken.setdefault(key, json.loads(body))
         self.end_headers()
 
 server = http.server.HTTPServer(("127.0.0.1", 0), Receiver)
@@ -54,7 +54,7 @@ db, now = sqlite3.connect("db"), 0
 time.time = lambda: now
 for orders in ["a"], ["b"], ["c", "d"]:
     for order in orders:
-        add_webhook(db, f"http://127.0.0.1:{server.server_port}/", order.encode())
+        add_webhook(db, f"http://127.0.0.1:{server.server_port}/", order)
     db.commit()
     for now in now, now + 1, now + 60:
         send_webhooks(db)
@@ -62,9 +62,12 @@ for orders in ["a"], ["b"], ["c", "d"]:
 print(*sorted(taken.values()))
 `)
 	cmd.Dir, cmd.Env = t.TempDir(), append(os.Environ(), "no_proxy=*")
-	output, err := cmd.CombinedOutput()
-	require.NoError(t, err, "%s", output)
+	var failures strings.Builder
+	cmd.Stderr = &failures
+	output, err := cmd.Output()
+	require.NoError(t, err, failures.String())
 	require.Equal(t, "1 1 0 1 1 0 2 2 0 a b c d\n", string(output))
+	require.Equal(t, 4, strings.Count(failures.String(), "HTTP Error 500"))
 }
 
 // runPage runs a page with an app.py, whose script must have some text.

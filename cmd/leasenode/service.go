@@ -163,7 +163,8 @@ func (a *app) serviceMoveCommand() *cobra.Command {
 		Use:   "move SERVICE/KEY --to ADDRESS",
 		Short: "Hand a key to another replica",
 		Long: `Hand a leader's key or a tenant to another replica, and wait until that serves it. Requests
-in progress get the owner's --drain-timeout to finish, and new ones wait.
+in progress get the owner's --drain-timeout to finish. The owner then stops, and new requests
+wait for the target.
 
 The command changes nothing if the target takes no keys, or if a replica with a higher priority
 would take the key back. It never evicts. It has no time limit unless --timeout is set, and is
