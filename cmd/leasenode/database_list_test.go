@@ -90,6 +90,9 @@ func TestDatabaseListShowsTheHistoryOfATenant(t *testing.T) {
 	lost, _ := filepath.Glob(store + "/tenants/*/pages-1.2.1-*")
 	require.NoError(t, os.Remove(lost[0]))
 	got := i.run("database", "export", "notes/acme", file+".old", "--sqlite", store, "--at", second)
+	require.Equal(t, exitFailed, got.code)
+	require.Contains(t, got.stderr, "pass --at 1.1.1,")
+	require.NoFileExists(t, file+".old")
+	got = i.run("database", "export", "notes/acme", file+".old", "--sqlite", store, "--at", "1.1.1")
 	require.Contains(t, got.stdout, "version 1.1.1,")
-	require.Regexp(t, `not exact: it may lack the writes of the \S+ from \S+Z to `+second, got.stderr)
 }
