@@ -54,7 +54,7 @@ func withFleet(t *testing.T, test func(*fleet)) {
 
 // join starts n replicas, and waits a second, so that they see their peers.
 func (f *fleet) join(n int, c config) (replicas []*replica) {
-	start, work := c.Start, c.Work
+	start, work, numbersAddresses := c.Start, c.Work, c.Address == "any"
 	c.Holder = holder.Config{TTL: ttl, Logger: cmp.Or(c.Holder.Logger, slog.New(slog.DiscardHandler)), Clock: lease.NewSystemClock()}
 	c.Start = func(ctx context.Context, l *holder.Lease, state *int) error {
 		f.starts.Add(1)
@@ -78,7 +78,7 @@ func (f *fleet) join(n int, c config) (replicas []*replica) {
 		r := &replica{t: f.T, store: leasetest.NewFaulty(f.memory)}
 		r.store.FailAll(leasetest.Acquire, leasetest.Fault{DelayBefore: f.latency})
 		f.joined++
-		if c.Keys == nil || c.Address != "" {
+		if c.Keys == nil || numbersAddresses {
 			c.Address = fmt.Sprint("r", f.joined)
 		}
 		var err error
