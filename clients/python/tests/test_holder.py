@@ -270,7 +270,8 @@ class HolderTest(Case):
             self.proxy.intercept = lambda _: rejection("FORBIDDEN")
             self.suspend(TTL)
 
-        with self.fails("FORBIDDEN"):
+        # If an attempt has had no response in time, the rejection follows an unknown outcome.
+        with self.assertRaisesRegex(LeaseError, "FORBIDDEN"):
             self.holder.run(self.key, work, reacquire=True)
 
 
