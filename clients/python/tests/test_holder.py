@@ -271,7 +271,7 @@ class HolderTest(Case):
             self.suspend(TTL)
 
         # If an attempt has had no response in time, the rejection follows an unknown outcome.
-        with self.assertRaisesRegex(LeaseError, "FORBIDDEN"):
+        with self.assertRaisesRegex(leasenode.LeaseError, "FORBIDDEN"):
             self.holder.run(self.key, work, reacquire=True)
 
 
