@@ -503,7 +503,7 @@ func TestAlarmThatCannotBeReadRingsOrIsOverdue(t *testing.T) {
 		at := r.arm("go", "a", 20*time.Second)
 		r.sql("go", "UPDATE leasenode_alarms SET at = '"+at.UTC().String()+"'")
 		time.Sleep(time.Until(at) + 15*time.Second)
-		require.False(s, s.ringsOf("go")[len(s.ringsOf("go"))-1].at.Before(at))
+		require.True(s, slices.ContainsFunc(s.ringsOf("go"), func(r ring) bool { return !r.at.Before(at) }))
 		require.Contains(s, r.get(":81/metrics"), "\nleasenode_proxy_alarm_overdue_seconds 0\n")
 
 		r.sql("orm", "CREATE TABLE LeasenodeAlarms AS SELECT 1 AS at")

@@ -112,6 +112,7 @@ func TestPendingAlarmsAreReadOnlyAsTheyComeNear(t *testing.T) {
 					time.Sleep(time.Until(began.Add(time.Duration(second)*time.Second + 500*time.Millisecond)))
 					times := o.alarms().Times
 					require.Less(t, len(times), second+200)
+					require.Greater(t, len(times), second)
 					for i := range second + 1 {
 						require.Equal(t, began.UnixMilli()+int64(i+1)*1000+1, times[i], "second %d", second)
 					}
