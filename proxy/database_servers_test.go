@@ -185,7 +185,7 @@ func TestReplicaJoinsASlowOne(t *testing.T) {
 			if looks.Add(1) == 1 {
 				return reject(ctx, call)
 			}
-			time.Sleep(4 * time.Second)
+			time.Sleep(12 * time.Second)
 			call.apply()
 			return nil
 		})

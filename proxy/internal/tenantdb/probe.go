@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strconv"
 	"sync"
@@ -32,8 +33,10 @@ const (
 	// With formerStoreTimeout, they fit into the default --timeout of a command.
 	queueTimeout = 4 * time.Second
 	askTimeout   = 2 * time.Second
-	// answerTimeout allows for a slow cluster and a slow store. A proxy that joins others waits that long.
-	answerTimeout = 10 * time.Second
+	// A proxy that joins others waits for joinTimeout, and twice as long for each further attempt, up to answerTimeout. It
+	// may have been added because they are overloaded.
+	joinTimeout   = 10 * time.Second
+	answerTimeout = 8 * joinTimeout
 
 	probeAttribute = "probe"
 	seenAttribute  = "seen"
@@ -61,7 +64,7 @@ func isTemporary(err error) bool {
 // proveSameServer returns nil for the server of the listed addresses, errOtherServer for another, and errNoVerdict if
 // nobody can look at that server. Any other error is that of the store's own address.
 func (s *Store) proveSameServer(ctx context.Context, cluster Cluster, l serverList) error {
-	err := s.probe(ctx, s.proxiesIn(cluster, askTimeout))
+	err := s.probe(ctx, s.proxiesIn(cluster, nil, askTimeout))
 	if !errors.Is(err, errNotLooked) {
 		return err
 	}
@@ -161,20 +164,21 @@ func (s *Store) hasProbe(ctx context.Context, probe string) (bool, error) {
 	return string(content) == probe, err
 }
 
-// proxiesIn returns the running proxies as a witness, which has that much time to answer.
-func (s *Store) proxiesIn(cluster Cluster, timeout time.Duration) witness {
+// proxiesIn returns the running proxies as a witness, which has that much time to answer. clock may be nil.
+func (s *Store) proxiesIn(cluster Cluster, clock lease.Clock, timeout time.Duration) witness {
 	return func(ctx context.Context, probe string) (bool, error) {
-		return s.askProxies(ctx, cluster, probe, timeout)
+		attributes := map[string]string{probeAttribute: probe}
+		h, err := holder.New(cluster, holder.Config{Attributes: attributes, Clock: clock, Logger: slog.New(slog.DiscardHandler)})
+		if err != nil {
+			return false, err
+		}
+		defer h.Close()
+		return s.askProxies(ctx, cluster, h, probe, timeout)
 	}
 }
 
 // askProxies holds the probe's key until a proxy has answered.
-func (s *Store) askProxies(ctx context.Context, cluster Cluster, probe string, timeout time.Duration) (seen bool, err error) {
-	h, err := newHolder(cluster, map[string]string{probeAttribute: probe})
-	if err != nil {
-		return false, err
-	}
-	defer h.Close()
+func (s *Store) askProxies(ctx context.Context, cluster Cluster, h *holder.Holder, probe string, timeout time.Duration) (seen bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	queued := time.AfterFunc(queueTimeout, cancel)
@@ -237,13 +241,13 @@ func (s *Store) answer(ctx context.Context, question lease.Record) error {
 		return nil
 	}
 	seen, err := s.hasProbe(ctx, probe)
-	if err == nil && !seen {
+	if err == nil && !seen { // otherwise the other process has read this manifest
 		err = s.checkManifest(ctx) // a store that has just lost its mount lacks every object
 	}
 	if err != nil {
 		return err
 	}
-	if err := s.checkBinding(ctx); err != nil { // or this store is not the bound one
+	if err := s.checkRecord(ctx); err != nil { // or this store is not the bound one
 		return err
 	}
 

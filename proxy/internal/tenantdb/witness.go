@@ -86,8 +86,8 @@ func (m *Manager) awaitProof(ctx context.Context, h *holder.Holder) (*holder.Lea
 // probeUntilVerdict returns nil, errOtherServer or the error of ctx.
 func (m *Manager) probeUntilVerdict(ctx context.Context) error {
 	s := m.config.Store
-	for ctx.Err() == nil {
-		err := s.probe(m.withRetryLimit(ctx), s.proxiesIn(s.bound.cluster, answerTimeout))
+	for timeout := joinTimeout; ctx.Err() == nil; timeout = min(2*timeout, answerTimeout) {
+		err := s.probe(m.withRetryLimit(ctx), s.proxiesIn(s.bound.cluster, s.bound.clock, timeout))
 		quota, isExhausted := errors.AsType[*lease.ExhaustedError](err)
 		switch {
 		case isVerdict(err):
