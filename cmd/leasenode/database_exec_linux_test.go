@@ -379,7 +379,7 @@ func TestExecsWithOneLinkTakeTurns(t *testing.T) {
 	e.notes.database.Store(link)
 
 	impatient := s.launchExec("other", "echo ran", "--sqlite-link", link, "--timeout", "1s").finish(t)
-	require.Contains(t, impatient.stderr, "another command uses this --sqlite-link")
+	require.Contains(t, impatient.stderr, "another command or service uses this --sqlite-link")
 	require.Empty(t, impatient.stdout)
 	next := s.launchExec("other", readDatabase(), "--sqlite-link", link)
 	require.Equal(t, "ab", e.notes.add("b"))
