@@ -7,12 +7,12 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/leasenode/leasenode/internal/base/setting"
 )
 
 // This file adds to cobra's flags what all commands share: values from LEASENODE_* environment variables, shell
 // completion, and two more types of flag.
-
-const envPrefix = "LEASENODE_"
 
 // fromEnvironment reports whether an environment variable can set a flag of cmd. That applies to the global flags,
 // and to the flags of serve, dev and proxy, except those of the test clock.
@@ -39,18 +39,12 @@ func fromEnvironment(cmd *cobra.Command, flag string) bool {
 }
 
 // envName returns the environment variable for a flag.
-func envName(flag string) string {
-	return envPrefix + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
-}
+func envName(flag string) string { return setting.Variable(flag) }
 
 // lookupEnv returns the last value of name in env. An empty value counts as not set.
 func lookupEnv(env []string, name string) (value string, ok bool) {
-	for _, pair := range slices.Backward(env) {
-		if n, v, _ := strings.Cut(pair, "="); n == name {
-			return v, v != ""
-		}
-	}
-	return "", false
+	value, _ = setting.Lookup(env, name)
+	return value, value != ""
 }
 
 // describeFlags adds the environment variables to the help of the flags, and registers shell
@@ -88,13 +82,13 @@ func (a *app) applyEnvironment(cmd *cobra.Command) error {
 		if f.Changed || firstErr != nil || !fromEnvironment(cmd, f.Name) {
 			return
 		}
-		value, hasValue := lookupEnv(a.env, envName(f.Name))
-		if !hasValue && !slices.Contains(a.env, envName(f.Name)+"=") {
-			firstErr = a.checkVariableName(f)
-			return
+		value, isSet, err := setting.Read(a.env, f.Name)
+		if err != nil {
+			firstErr = &usageError{err}
+		} else if isSet {
+			firstErr = a.checkVariable(f, value)
 		}
-		firstErr = a.checkVariable(f, value)
-		if firstErr != nil || !hasValue {
+		if firstErr != nil || value == "" {
 			return
 		}
 		if err := cmd.Flags().Set(f.Name, value); err != nil {

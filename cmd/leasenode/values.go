@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -11,39 +10,13 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/leasenode/leasenode/internal/base/address"
+	"github.com/leasenode/leasenode/internal/base/setting"
 )
 
-// This file rejects the values that a file, a template or a script has damaged. Docker's --env-file keeps quotes,
-// systemd keeps a comment, and an unset variable leaves nothing. Such a value would silently name another key, directory
-// or cluster, or turn off a check. Nothing is repaired, because the user may mean it, and says so with --literal.
+// This file rejects the values that are empty, or that package setting finds damaged.
 
 // literalFlag turns off [app.checkValue].
-const literalFlag = "literal"
-
-// A damage is a trace that a value's source has left in it.
-type damage struct {
-	pattern string
-	problem string
-	inText  bool     // it is also rejected in free text, which no file provides
-	onlyIn  []string // the flags to which it applies, or nil for all values
-}
-
-// damages is never modified. The first that matches is reported.
-var damages = []damage{
-	{
-		pattern: `\p{Cc}$`, inText: true,
-		problem: "ends with a control character: if it comes from a file with CRLF line endings, convert that to LF",
-	},
-	{pattern: `\x{FEFF}`, problem: "has a byte order mark: save its file without one"},
-	{pattern: `^["'“‘]|/"[^/]*"(/|$)`, problem: "has quotes, which files such as Docker's --env-file keep: remove them"},
-	{pattern: `\s#|^#\s`, problem: "has a comment, which an environment file keeps: move that to a line of its own"},
-	{pattern: `^[\s\p{Zs}]|\p{Zs}$`, problem: "begins or ends with white space: remove that"},
-	{pattern: `\$\{\w|\$\(\w+\)|^~/|(^|/)\$[A-Z_][A-Z0-9_]*(/|$)`, problem: unexpanded},
-	// These paths are created if they do not exist, and would then get the data.
-	{pattern: `\$[A-Za-z_]|^~`, problem: unexpanded, onlyIn: []string{"data-dir", "sqlite", "sqlite-link"}},
-}
-
-const unexpanded = "has a variable or ~ that was not expanded: write its value"
+const literalFlag = setting.Literal
 
 // checkValue rejects a damaged value of a flag or, if f is nil, an argument.
 func (a *app) checkValue(f *pflag.Flag, value string) error {
@@ -53,22 +26,27 @@ func (a *app) checkValue(f *pflag.Flag, value string) error {
 	if f != nil && isList(f) {
 		value = strings.Join(address.Items(value), " ")
 	}
-	isAmong := func(names ...string) bool { return f != nil && slices.Contains(names, f.Name) }
-	isText := isAmong("attr", "by", "owner")
-	for _, d := range damages {
-		applies := (d.inText || !isText) && (d.onlyIn == nil || isAmong(d.onlyIn...))
-		if applies && regexp.MustCompile(d.pattern).MatchString(value) {
-			if f != nil {
-				value = address.Redact(value)
-			}
-			if f != nil && !takesNames(f) {
-				return fmt.Errorf("%q %s", value, d.problem)
-			}
-			return fmt.Errorf("%q %s; if you mean exactly this value, add --%s or set %s=true",
-				value, d.problem, literalFlag, envName(literalFlag))
-		}
+	problem := setting.Damage(value, kindOf(f))
+	if f != nil {
+		value = address.Redact(value)
 	}
-	return nil
+	switch {
+	case problem == "":
+		return nil
+	case f != nil && !takesNames(f):
+		return fmt.Errorf("%q %s", value, problem)
+	}
+	return fmt.Errorf("%q %s; if you mean exactly this value, add --%s or set %s=true", value, problem, literalFlag, envName(literalFlag))
+}
+
+func kindOf(f *pflag.Flag) setting.Kind {
+	switch {
+	case f != nil && slices.Contains([]string{"attr", "by", "owner"}, f.Name):
+		return setting.Text
+	case f != nil && slices.Contains([]string{"data-dir", "sqlite", "sqlite-link"}, f.Name):
+		return setting.NewPath
+	}
+	return setting.Name
 }
 
 // takesNames reports whether a value of f could be valid with a damage. A number or an address could not.
@@ -111,19 +89,6 @@ var (
 	// Each has no value by default, and then allows or does less.
 	emptyMeansNone = []string{"cluster", "join", "allowed-hosts", "web-origin", "otlp-endpoint", "keyless"}
 )
-
-// checkVariableName rejects a variable that is meant for f, but would be ignored because its file has damaged its name.
-func (a *app) checkVariableName(f *pflag.Flag) error {
-	for _, variable := range a.env {
-		name, _, _ := strings.Cut(variable, "=")
-		meant := strings.TrimPrefix(strings.Trim(name, "\uFEFF \t"), "export ")
-		if meant != name && meant == envName(f.Name) {
-			return usagef("environment variable %+q would be ignored: name it %s, and save its file without a byte order mark",
-				name, meant)
-		}
-	}
-	return nil
-}
 
 // checkVariable rejects an empty or damaged value of the environment variable for f.
 func (a *app) checkVariable(f *pflag.Flag, value string) error {
