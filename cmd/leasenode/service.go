@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -160,7 +161,7 @@ func replicaHealth(r ondemand.ReplicaInfo) string {
 
 func (a *app) serviceMoveCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "move SERVICE/KEY --to ADDRESS",
+		Use:   "move SERVICE/KEY --to REPLICA",
 		Short: "Hand a key to another replica",
 		Long: `Hand a leader's key or a tenant to another replica, and wait until that serves it. Requests
 in progress get the owner's --drain-timeout to finish. The owner then stops, and new requests
@@ -172,7 +173,7 @@ safe to retry.`,
 		Example: `  leasenode service move web/main --to 10.0.0.2:8080`,
 		Args:    arguments{what: "SERVICE/KEY", min: 1, max: 1}.check,
 	}
-	to := cmd.Flags().String("to", "", `the target's address, as "leasenode service status" shows it; the scheme is optional`)
+	to := cmd.Flags().String("to", "", `the target's owner or address, as "leasenode service status" shows them; the scheme is optional`)
 	markRequired(cmd, "to")
 	cmd.RunE = a.action(func(ctx context.Context, args []string) error {
 		service, err := proxy.ServiceOf(args[0])
@@ -216,7 +217,8 @@ func (a *app) moveKey(ctx context.Context, guest *ondemand.Guest, key, to string
 		return fmt.Errorf("the move of %s is not complete: %w; the key may still go to the target; "+
 			"it is safe to retry, and %s shows the replicas", quote.Cell(key), err, status)
 	}
-	result := movedJSON{Key: key, From: moved.From.Address, To: moved.To.Address, Epoch: moved.Epoch}
+	result := movedJSON{Key: key, Epoch: moved.Epoch}
+	result.From, result.To = cmp.Or(moved.From.Address, moved.From.Owner), cmp.Or(moved.To.Address, moved.To.Owner)
 	return a.show(result, func(w io.Writer) {
 		if moved.From == moved.To {
 			fmt.Fprintf(w, "%s is already on %s: epoch %d\n", quote.Cell(key), quote.Cell(result.To), result.Epoch)

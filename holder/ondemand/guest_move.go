@@ -25,13 +25,13 @@ type Moved struct {
 	Epoch    uint64
 }
 
-// Move hands a running key to the replica at an address, whose scheme may be omitted. It returns when that serves the
-// key. Balancing then leaves the key there, unless the replica is offloading.
+// Move hands a running key to the replica with an owner's name, or an address whose scheme may be omitted. It returns when
+// that serves the key. Balancing then leaves the key there, unless the replica is offloading.
 //
 // It returns a [*RefusedMoveError] if the move cannot begin, or if a higher priority would undo it. After any other error,
 // the key stays with its owner or goes to the target, which can happen after the return. It is safe to retry.
-func (g *Guest) Move(ctx context.Context, key, address string) (Moved, error) {
-	moved, err := g.planMove(ctx, key, address)
+func (g *Guest) Move(ctx context.Context, key, target string) (Moved, error) {
+	moved, err := g.planMove(ctx, key, target)
 	if err != nil {
 		return Moved{}, &RefusedMoveError{err}
 	}
@@ -44,7 +44,7 @@ func (g *Guest) Move(ctx context.Context, key, address string) (Moved, error) {
 	return moved, g.awaitServing(ctx, key, moved)
 }
 
-func (g *Guest) planMove(ctx context.Context, key, address string) (Moved, error) {
+func (g *Guest) planMove(ctx context.Context, key, target string) (Moved, error) {
 	current, err := g.get(ctx, key)
 	if err != nil {
 		return Moved{}, err
@@ -55,12 +55,12 @@ func (g *Guest) planMove(ctx context.Context, key, address string) (Moved, error
 	if err != nil {
 		return Moved{}, err
 	}
-	return decideMove(current, replicas, address)
+	return decideMove(current, replicas, target)
 }
 
 // decideMove has no side effects.
-func decideMove(current lease.Result, replicas []ReplicaInfo, address string) (Moved, error) {
-	to, found := replicaAt(replicas, address)
+func decideMove(current lease.Result, replicas []ReplicaInfo, target string) (Moved, error) {
+	to, found := replicaAt(replicas, target)
 	from := slices.IndexFunc(replicas, func(r ReplicaInfo) bool { return r.Owner == current.Record.Owner })
 	better := slices.IndexFunc(replicas, func(r ReplicaInfo) bool {
 		return r.Priority > to.Priority && r.Accepting && !r.Suspended
@@ -69,25 +69,25 @@ func decideMove(current lease.Result, replicas []ReplicaInfo, address string) (M
 	case len(replicas) == 0:
 		return Moved{}, errors.New("the service has no replica; check its name")
 	case !found:
-		return Moved{}, fmt.Errorf("no replica has the address %q", address)
+		return Moved{}, fmt.Errorf("no replica has the address or the owner %q", target)
 	case current.Remaining <= 0:
 		return Moved{}, errors.New("the key has no owner: either it is misspelled, or its tenant starts with the next request")
 	case from < 0:
 		return Moved{}, fmt.Errorf("the key's owner, %q, is not a replica; if it is a command, retry when it has ended", current.Record.Owner)
 	case !to.Accepting && replicas[from].Peer != to.Peer:
-		return Moved{}, fmt.Errorf("the replica at %q takes no keys, because it is full, unhealthy, recovering or shutting down",
-			to.Address)
+		return Moved{}, fmt.Errorf("the replica %q takes no keys, because it is full, unhealthy, recovering or shutting down",
+			to.label())
 	case better >= 0:
-		return Moved{}, fmt.Errorf("the replica at %q would take the key back, because its priority is %d and the target's %d; "+
-			"stop that replica, or restart the target with its priority", replicas[better].Address, replicas[better].Priority, to.Priority)
+		return Moved{}, fmt.Errorf("the replica %q would take the key back, because its priority is %d and the target's %d; "+
+			"stop that replica, or restart the target with its priority", replicas[better].label(), replicas[better].Priority, to.Priority)
 	}
 	return Moved{From: replicas[from].Peer, To: to.Peer, Epoch: current.Record.Epoch}, nil
 }
 
 // replicaAt prefers a replica that takes keys, because the previous process at an address stays listed for a while.
-func replicaAt(replicas []ReplicaInfo, address string) (at ReplicaInfo, found bool) {
+func replicaAt(replicas []ReplicaInfo, target string) (at ReplicaInfo, found bool) {
 	for _, r := range replicas {
-		matches := r.Address == address || strings.HasSuffix(r.Address, "://"+address)
+		matches := target != "" && (r.Owner == target || r.Address == target || strings.HasSuffix(r.Address, "://"+target))
 		if matches && !at.Accepting {
 			at, found = r, true
 		}
@@ -99,7 +99,7 @@ func replicaAt(replicas []ReplicaInfo, address string) (at ReplicaInfo, found bo
 func (g *Guest) handOver(ctx context.Context, key string, to Peer) (epoch uint64, err error) {
 	target := g.converse(to.Owner, kindClaim, echoKey) // only checks that the target is alive
 	if err := g.awaitPeer(ctx, target); err != nil {
-		return 0, &RefusedMoveError{fmt.Errorf("the replica at %q: %w", to.Address, err)}
+		return 0, &RefusedMoveError{fmt.Errorf("the replica %q: %w", to.label(), err)}
 	}
 	claim := g.converse("", kindClaim, key)
 	defer func() {
@@ -111,7 +111,7 @@ func (g *Guest) handOver(ctx context.Context, key string, to Peer) (epoch uint64
 	}()
 	ends := g.count(to.Name, kindEnd, key) // of earlier moves
 	if err := g.offer(ctx, group.Message{Peer: to.Name, Kind: kindOffer, Key: key}); err != nil {
-		return 0, fmt.Errorf("the replica at %q: %w", to.Address, err)
+		return 0, fmt.Errorf("the replica %q: %w", to.label(), err)
 	}
 
 	for {
@@ -123,7 +123,7 @@ func (g *Guest) handOver(ctx context.Context, key string, to Peer) (epoch uint64
 		case owner == to.Owner:
 			return current.Record.Epoch, nil
 		case hasGivenUp:
-			return 0, fmt.Errorf("the replica at %q has stopped waiting for the key", to.Address)
+			return 0, fmt.Errorf("the replica %q has stopped waiting for the key", to.label())
 		case owner != claim.owner:
 			claim = g.converse(owner, kindClaim, key)
 		}
@@ -175,14 +175,14 @@ func (g *Guest) awaitServing(ctx context.Context, key string, moved Moved) error
 	for wakeup.Sleep(ctx, pollInterval) {
 		serving, err := probe.step()
 		if err != nil {
-			return fmt.Errorf("the replica at %q: %w", moved.To.Address, err)
+			return fmt.Errorf("the replica %q: %w", moved.To.label(), err)
 		}
 		current, err := g.get(ctx, key)
 		switch {
 		case err != nil:
 			return err
 		case current.Record.Epoch != moved.Epoch || current.Remaining <= 0:
-			return fmt.Errorf("the replica at %q has given the key up again; its log says why", moved.To.Address)
+			return fmt.Errorf("the replica %q has given the key up again; its log says why", moved.To.label())
 		case serving:
 			return nil
 		}

@@ -165,7 +165,7 @@ func TestMoveReturnsWhenTheTargetServes(t *testing.T) {
 		require.Equal(f, 1, b.Metrics().Keys)
 		require.EqualValues(f, 1, b.finished.Load(), "the target has prepared the key")
 
-		again, err := g.Move(f.Context(), "k/0", b.Address())
+		again, err := g.Move(f.Context(), "k/0", b.Holder().Owner())
 		require.NoError(f, err)
 		require.Equal(f, ondemand.Moved{From: moved.To, To: moved.To, Epoch: 2}, again)
 		time.Sleep(time.Minute)

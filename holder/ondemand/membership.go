@@ -1,6 +1,7 @@
 package ondemand
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -22,6 +23,9 @@ type Peer struct {
 	// Status is what it has passed to [Replica.SetStatus].
 	Status string
 }
+
+// label names p in a message.
+func (p Peer) label() string { return cmp.Or(p.Address, p.Owner) }
 
 func peerOf(m group.Member) Peer {
 	return Peer{Name: m.Name, Owner: m.Owner, Address: m.Address, Status: m.Status}
