@@ -69,7 +69,7 @@ func (p *placer[T]) mayStartKeyLocked() bool {
 	if p.hookFailures.suspect() && takingKey {
 		return false
 	}
-	return p.now() >= p.hookFailures.retryAt
+	return p.now() >= max(p.hookFailures.retryAt, p.hookFailures.trialUntil)
 }
 
 // wantsFreeKeysLocked reports whether this replica is a good place for a key without an owner. A suspect replica is

@@ -43,8 +43,9 @@ type activation[T any] struct {
 	invitation invitation
 	pinned     bool // a [Guest] has moved the key here, so balancing leaves it
 	idle       idleState
-	ranOnPeer  bool  // the key has moved here, so if it fails now, this replica is probably at fault
-	workErr    error // set if the work hook has ended the activation
+	ranOnPeer  bool          // the key has moved here, so if it fails now, this replica is probably at fault
+	trial      time.Duration // how long its work must run to count as a success
+	workErr    error         // set if the work hook has ended the activation
 }
 
 // Check returns nil if the caller of a local route may act and respond for its key. It reads the lease's clock, as
@@ -185,6 +186,8 @@ func (a *activation[T]) beginServingLocked(callers int) (routes []*Route[T]) {
 }
 
 func (a *activation[T]) serveLocked() {
+	r := a.replica
+	a.trial = r.placer.hookFailures.beginTrial(r.listed.has(a.key), r.clock.Monotonic())
 	a.serving, a.cut = context.WithCancelCause(a.lease.Context())
 	a.stepLocked((*keystate.Key).Serve)
 }
@@ -283,7 +286,7 @@ func (a *activation[T]) serve() {
 	var workSucceeded <-chan time.Time
 	if a.replica.config.Work != nil {
 		working.Go(func() { a.work(ctx) })
-		workSucceeded = time.After(workTrial)
+		workSucceeded = time.After(a.trial)
 	}
 
 	idle := time.NewTimer(min(a.replica.config.IdleTimeout, provisionalIdle))

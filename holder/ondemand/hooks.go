@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime/debug"
+	"time"
 
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/holder/ondemand/internal/keystate"
@@ -47,9 +48,10 @@ var errWorkReturned = errors.New("returned while the key was held")
 
 // work runs [Config.Work] until ctx ends, which happens when the key is fenced or stops.
 func (a *activation[T]) work(ctx context.Context) {
+	began := a.replica.clock.Monotonic()
 	err := a.call(ctx, "work", a.replica.runWork)
 	if err != nil {
-		a.failWork(err)
+		a.failWork(err, a.replica.clock.Monotonic()-began)
 	}
 }
 
@@ -64,8 +66,8 @@ func (r *Replica[T]) runWork(ctx context.Context, l *holder.Lease, state *T) err
 	return nil
 }
 
-// failWork gives up a key whose work has failed.
-func (a *activation[T]) failWork(err error) {
+// failWork gives up a key whose work has failed after that time.
+func (a *activation[T]) failWork(err error, workTime time.Duration) {
 	r := a.replica
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -85,6 +87,7 @@ func (a *activation[T]) failWork(err error) {
 	a.moveLocked(ReasonFailed, keystate.Immediately())
 
 	a.recordFailureLocked()
+	r.placer.hookFailures.workTime = workTime
 	if a.ranOnPeer { // the key has worked elsewhere, so this replica is probably at fault
 		r.placer.hookFailures.backOff(r.placer.now())
 		r.placer.preference.failLocked(a.key, 0)

@@ -95,6 +95,8 @@ const (
 	maxStartBackoff = time.Minute
 	// workTrial is how long [Config.Work] must run for the start to count as a success.
 	workTrial = 5 * time.Second
+	// maxWorkTrial limits the longer trial of a listed key on a suspect replica.
+	maxWorkTrial = time.Minute
 )
 
 // failureRecord distinguishes a replica that cannot start any key, as with a full disk, from a key that no replica
@@ -107,12 +109,28 @@ type failureRecord struct {
 	failed  []string      // the different keys that have failed since the last success
 	backoff time.Duration // the latest delay
 	retryAt time.Duration // when the replica accepts a key again
+
+	// Work that waits for a lost dependency looks healthy until its timeout. So a listed key must outlast the work that
+	// has failed last, and the replica accepts no other meanwhile.
+	workTime   time.Duration
+	trialUntil time.Duration
+}
+
+// beginTrial returns how long the work of a key must run to count as a success.
+func (s *failureRecord) beginTrial(isListed bool, now time.Duration) time.Duration {
+	if !isListed || !s.suspect() {
+		return workTrial
+	}
+	trial := min(max(workTrial, 2*s.workTime), maxWorkTrial)
+	s.trialUntil = now + trial
+	return trial
 }
 
 func (s *failureRecord) suspect() bool { return len(s.failed) == suspectKeys }
 
 // fail records that key has failed. If that makes the replica suspect, the first delay begins.
 func (s *failureRecord) fail(key string, now time.Duration) {
+	s.trialUntil = 0
 	if !s.suspect() && !slices.Contains(s.failed, key) {
 		s.failed = append(s.failed, key)
 		s.backOff(now) // does nothing until suspectKeys keys have failed
