@@ -82,8 +82,11 @@ type Config[T any] struct {
 	// [*lease.ExhaustedError], and a peer is asked to start it.
 	Start Hook[T]
 	// Work runs in the background after Start, without a timeout. It must return when ctx ends: when the lease
-	// is no longer held, or with [ErrStopping]. If a late renewal resumes the lease, Work runs again. If it
-	// returns before ctx ends, the key is stopped and released, and this replica backs off for at least a second.
+	// is no longer held, or with [ErrStopping]. If a late renewal resumes the lease, Work runs again.
+	//
+	// Returning an error is what moves a key off a faulty replica: if Work returns before ctx ends, the key is released,
+	// and this replica leaves it to its peers for at least a second. Work that logs an error and goes on keeps the key,
+	// and so does work that hangs. So give each step a timeout, and return its error.
 	Work Hook[T]
 	// Stop runs once after each successful start, when the last caller is done and before the lease is
 	// released. If the lease was lost, ctx has already ended, and the key may have another owner.

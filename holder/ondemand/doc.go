@@ -3,7 +3,9 @@
 // [Config] and [Replica.Resolve], or with the program in examples/counter.
 // To route HTTP requests, use "leasenode proxy", which is built on it.
 //
-// The API of this package is unstable and may change in any release.
+// To share a fixed set of keys among workers, see docs/guides/partitions.md. The names for that are stable: [New],
+// [Store], [Hook], [Replica.Shutdown], [Replica.Metrics], the field Keys of [Metrics], and the fields Service, Keys, Holder
+// and Work of [Config]. The rest of the API is unstable and may change in any release.
 //
 // # Terms
 //
