@@ -22,9 +22,11 @@ func (a *app) databaseListCommand() *cobra.Command {
 last write and their next alarm. The latter is unknown while an owner that has changed the
 alarms is running. With -o json, each tenant is one line.
 
-For SERVICE/KEY, list the versions that are stored outside logs, and then the periods for which
-"export --at" is exact. With --since or --until, list each upload of that time instead: its
-version, which "export --at" takes, its size, and the bytes that the database uses afterward.
+For SERVICE/KEY, list the stored versions, and then the periods for which "export --at" is exact.
+That omits the versions that are packed into history files.
+
+With --since or --until, list each upload of that time instead, packed or not: its version,
+which "export --at" takes, its size, and the bytes that the database uses afterward.
 Both take a duration before now (90m), a local time (15:04, "2006-01-02 15:04") or an RFC 3339
 timestamp. With -o json, each upload is one line.
 

@@ -53,7 +53,7 @@ func writeLog(ctx context.Context, output io.Writer, dir local.Dir, files []cata
 }
 
 // errCorruptLog means that a log is malformed, or does not have what its name says.
-var errCorruptLog = errors.New("the log is corrupt")
+var errCorruptLog = errors.New("the history file is corrupt")
 
 // unpackLog writes the uploads of a stored log to dir, and verifies them. The error is errCorruptLog, or comes from the
 // store or the local disk. A corrupt log leaves dir unchanged, because that may have the same uploads from another log.

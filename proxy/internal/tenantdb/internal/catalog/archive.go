@@ -9,6 +9,7 @@ import (
 // Earlier versions are restored from a tenant's "archive", which no start reads. It follows three rules:
 //
 //  1. Before an owner deletes files, it copies their uploads to a "log". A log has every upload of its period.
+//     The manual and the messages call it a "history file".
 //  2. A "base" names a version whose chain stays in the tenant's directory. A base and the logs after it form a
 //     "segment", which needs no other segment, and expires whole.
 //  3. Each log has a "summary": one file with the same changes. A restore passes over a log by means of its summary, and
