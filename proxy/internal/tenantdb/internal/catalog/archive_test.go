@@ -54,7 +54,7 @@ func TestHistoryIsExactWithTheDefaults(t *testing.T) {
 	}
 }
 
-// A smaller limit stands in for a higher rate. The bound on the error is that of docs/guides/operate-databases.md.
+// A smaller limit stands in for a higher rate. The bound on the error is that of docs/reference/store.md.
 func TestHistoryPastItsLimitIsCloseToAnyTime(t *testing.T) {
 	for name, test := range map[string]struct {
 		limits      catalog.Limits
