@@ -47,7 +47,7 @@
 //	clients.go      clients that are too slow
 //	tenant.go       starting and stopping a key
 //	callbacks.go    telling the application that a key starts or stops
-//	alarms.go       what connects internal/alarm
+//	alarms.go       when a tenant is called or started for an alarm; internal/alarm decides
 //	quarantine.go   keys whose start crashes the application
 //	health.go       whether the replica can serve; internal/health decides
 //	internal/app    a run, its server, its health checks, and the connections to it
