@@ -1,4 +1,4 @@
-// Package core has the decisions of package proxy, without locks, clocks or I/O: when the
+// Package core has a few rules of package proxy, without locks, clocks or I/O, such as when the
 // application has hung ([Monitor]), and when a key can be released after a cut ([Lifecycle]).
 // When a key can move at all is decided in holder/ondemand/internal/keystate. Package proxy defines the terms.
 //
