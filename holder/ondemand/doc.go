@@ -16,7 +16,8 @@
 //   - To cut a caller is to end its [Route.Context]. [Route.Check] fails from then on.
 //   - A hook is one of your functions [Config.Start], [Config.Work] and [Config.Stop].
 //   - A replica offers a running key to a peer, which accepts with a claim. It assigns a free key.
-//   - A replica is suspect if several different keys in a row have failed on it.
+//   - A replica is suspect if several different keys in a row have failed on it. It then tries one listed key at a time,
+//     until that has run twice as long as the work that has failed last, from 5 s to 1 min.
 //   - To drain a replica is to give up all its keys, usually before a shutdown.
 //
 // # Life cycle
