@@ -17,7 +17,7 @@
 //   - A hook is one of your functions [Config.Start], [Config.Work] and [Config.Stop].
 //   - A replica offers a running key to a peer, which accepts with a claim. It assigns a free key.
 //   - A replica is suspect if several different keys in a row have failed on it. It then tries one listed key at a time,
-//     until that has run twice as long as the work that has failed last, from 5 s to 1 min.
+//     until that has run for 10 s, or twice as long as any work that has failed within 35 s of its start.
 //   - To drain a replica is to give up all its keys, usually before a shutdown.
 //
 // # Life cycle

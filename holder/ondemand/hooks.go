@@ -87,7 +87,7 @@ func (a *activation[T]) failWork(err error, workTime time.Duration) {
 	a.moveLocked(ReasonFailed, keystate.Immediately())
 
 	a.recordFailureLocked()
-	r.placer.hookFailures.workTime = workTime
+	r.placer.hookFailures.noteWork(workTime)
 	if a.ranOnPeer { // the key has worked elsewhere, so this replica is probably at fault
 		r.placer.hookFailures.backOff(r.placer.now())
 		r.placer.preference.failLocked(a.key, 0)

@@ -29,10 +29,11 @@ const stepTimeout = 5 * time.Second
 
 type workers struct {
 	*testing.T
-	keys     []string
-	replicas []*ondemand.Replica[struct{}]
-	isCutOff [3]atomic.Bool // from the database
-	poisoned atomic.Value   // a key
+	keys      []string
+	replicas  []*ondemand.Replica[struct{}]
+	isCutOff  [3]atomic.Bool // from the database
+	poisoned  atomic.Value   // a key
+	isRefused atomic.Bool    // each step of each worker
 
 	mu      sync.Mutex
 	stepped map[string]time.Time
@@ -61,7 +62,7 @@ func withWorkers(t *testing.T, test func(*workers)) {
 					w.replicas = append(w.replicas, r)
 					time.Sleep(time.Duration(i) * time.Second)
 				}
-				w.run(30 * time.Second)
+				w.run(45 * time.Second)
 				w.requireBalance()
 				test(w)
 			})
@@ -76,7 +77,7 @@ func (w *workers) work(worker int) ondemand.Hook[struct{}] {
 			case w.isCutOff[worker].Load():
 				wakeup.Sleep(ctx, stepTimeout)
 				return context.DeadlineExceeded
-			case w.poisoned.Load() == l.Key():
+			case w.poisoned.Load() == l.Key(), w.isRefused.Load():
 				return errors.New("bad job")
 			}
 			w.note(l.Key())
@@ -158,5 +159,15 @@ func TestPartitionsResumeAfterAnOutageOfTheDatabase(t *testing.T) {
 			w.run(holder.DefaultTTL + 2*stepTimeout + 2*time.Second)
 		}
 		assert.Less(w, w.run(5*time.Second), time.Second)
+	})
+}
+
+func TestWorkersAreBalancedSoonAfterARestartOfTheDatabase(t *testing.T) {
+	withWorkers(t, func(w *workers) {
+		w.isRefused.Store(true)
+		w.run(800 * time.Millisecond)
+		w.isRefused.Store(false)
+		w.run(45 * time.Second)
+		w.requireBalance()
 	})
 }

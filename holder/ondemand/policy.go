@@ -95,8 +95,8 @@ const (
 	maxStartBackoff = time.Minute
 	// workTrial is how long [Config.Work] must run for the start to count as a success.
 	workTrial = 5 * time.Second
-	// maxWorkTrial limits the longer trial of a listed key on a suspect replica.
-	maxWorkTrial = time.Minute
+	// maxStepTime is how long work can have run for that time to count as its timeout. Older work has been healthy.
+	maxStepTime = 35 * time.Second
 )
 
 // failureRecord distinguishes a replica that cannot start any key, as with a full disk, from a key that no replica
@@ -111,9 +111,16 @@ type failureRecord struct {
 	retryAt time.Duration // when the replica accepts a key again
 
 	// Work that waits for a lost dependency looks healthy until its timeout. So a listed key must outlast the work that
-	// has failed last, and the replica accepts no other meanwhile.
+	// has failed, and the replica accepts no other meanwhile.
 	workTime   time.Duration
 	trialUntil time.Duration
+}
+
+// noteWork records how long work has run before it failed.
+func (s *failureRecord) noteWork(d time.Duration) {
+	if d <= maxStepTime {
+		s.workTime = max(s.workTime, d)
+	}
 }
 
 // beginTrial returns how long the work of a key must run to count as a success.
@@ -121,7 +128,7 @@ func (s *failureRecord) beginTrial(isListed bool, now time.Duration) time.Durati
 	if !isListed || !s.suspect() {
 		return workTrial
 	}
-	trial := min(max(workTrial, 2*s.workTime), maxWorkTrial)
+	trial := 2 * max(workTrial, s.workTime)
 	s.trialUntil = now + trial
 	return trial
 }
