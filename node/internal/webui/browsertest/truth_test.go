@@ -374,7 +374,8 @@ func testPosition(c cluster, p *page) {
 	p.load("#/leases?prefix=position%2F&show=all") // so that leaving also replaces the watch
 	p.awaitText(".count", "50 leases")
 	p.awaitText(".by-key", "position/000")
-	read[int](p, "document.querySelector('.table').scrollTop = 500")
+	p.scrollTo(500)
+	p.await("the position is stored", "history.state?.scrollTop === 500")
 	// On a busy machine, an update can come between a change of the address and its event.
 	read[string](p, `(async () => {
 		const { UpdateThrottle } = await import('./throttle.js');
@@ -392,7 +393,7 @@ func testPosition(c cluster, p *page) {
 	p.await("the list is where it was", "document.querySelector('.by-key')?.scrollTop === 500")
 }
 
-// The list of sessions is rendered at each tick. With the next route's filters, it would lose its position.
+// The list of sessions is rendered at each tick, but never with the next route's filters.
 func testTickBeforeNavigation(_ cluster, p *page) {
 	p.load("#/sessions")
 	p.awaitText(".count", "session")

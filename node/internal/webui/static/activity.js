@@ -4,7 +4,7 @@ import { keyCell, nameCell, textCell } from './cells.js';
 import { h, setText } from './dom.js';
 import { choice, findField, found, prefixField } from './filters.js';
 import { counted, span, timeOfDay } from './format.js';
-import { go, route } from './route.js';
+import { go, route, select } from './route.js';
 import { Table } from './table.js';
 
 /** The events that are shown under another name than in the API. */
@@ -49,7 +49,7 @@ export class ActivityView {
   #table = new Table({
     label: 'Events',
     kind: 'by-event',
-    open: (event) => go({ key: event.key }),
+    open: (event) => select(event.key),
     mark: (event) => event.kind,
     columns: [
       { name: 'time', title: 'Time', ...textCell((event) => timeOfDay(event.wallTime)) },

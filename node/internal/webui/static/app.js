@@ -15,7 +15,8 @@ import { showFreshness, showLinks, showSummary } from './header.js';
 import { Leases } from './leases.js';
 import { LeasesView } from './leasesview.js';
 import { News } from './news.js';
-import { go, route } from './route.js';
+import { enterEntry, savePosition } from './position.js';
+import { go, route, select } from './route.js';
 import { ServicesView } from './servicesview.js';
 import { SessionsView } from './sessionsview.js';
 import { StatusPoller } from './status.js';
@@ -61,6 +62,7 @@ class App {
       this.#showRoute();
     });
     addEventListener('keydown', (event) => this.#handleShortcut(event));
+    addEventListener('click', savePosition); // it may follow a link
     byId('help').addEventListener('click', showHelp);
     access.addEventListener('lost', () => this.#startOver());
     document.addEventListener('visibilitychange', () => {
@@ -91,6 +93,7 @@ class App {
   /** Renders the current route. */
   #showRoute() {
     this.#hash = location.hash;
+    enterEntry();
     const { view, prefix, show, key } = route();
     // Only these two parts of the route determine which keys are watched.
     const scope = JSON.stringify([prefix, show === 'all']);
@@ -175,13 +178,14 @@ class App {
   }
 
   #closeDetails() {
-    go({ key: '' });
+    select('');
     document.querySelector('.table')?.focus();
   }
 
   /** Renders countdowns and ages. */
   #tick() {
     if (document.hidden) return;
+    savePosition();
     if (this.#updates.isCheap) this.#updates.schedule();
     if (this.#isRouteShown) this.#view.tick();
     this.#details?.tick();
@@ -208,7 +212,7 @@ class App {
     const views = { 1: 'leases', 2: 'activity', 3: 'cluster', 4: 'sessions', 5: 'services' };
     if (event.key === '/') {
       if (route().view === 'cluster') go({ view: 'leases' });
-      this.#showRoute();
+      if (!this.#isRouteShown) this.#showRoute();
       this.#view.focus();
     } else if (event.key === '?') {
       showHelp();

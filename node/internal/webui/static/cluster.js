@@ -11,6 +11,7 @@ import { h, replaceIfChanged, setText } from './dom.js';
 import { count, counted, duration } from './format.js';
 import { healthText, isUp, leaderlessText, quorumOf, votersOf } from './health.js';
 import { Polled } from './polled.js';
+import { restorePosition } from './position.js';
 
 /** Returns a sentence if member, as the leader, would hand over to a voter with a higher priority. */
 function undoneText(member, { members }) {
@@ -246,6 +247,7 @@ export class ClusterView {
     this.element.classList.toggle('old', clock.isStale);
     this.#settings.poll();
     this.#showSettings();
+    restorePosition(this.element);
   }
 
   update() {
@@ -255,6 +257,7 @@ export class ClusterView {
     setText(this.#id, status.cluster_id || 'not initialized');
     this.#showMembers(status);
     this.#showPending(status);
+    restorePosition(this.element);
   }
 
   #showSettings() {

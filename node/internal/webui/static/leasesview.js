@@ -6,7 +6,7 @@ import { choice, findField, found, prefixField } from './filters.js';
 import { attributesText, count, counted, isolated } from './format.js';
 import { MAX_LEASES } from './leaserows.js';
 import { Polled } from './polled.js';
-import { go, route } from './route.js';
+import { go, route, select } from './route.js';
 import { Table } from './table.js';
 import { isExpiring, isUnchecked, leftCell } from './timeleft.js';
 
@@ -194,7 +194,7 @@ export class LeasesView {
     return new Table({
       label: 'Leases',
       kind: 'by-key',
-      open: (row) => go({ key: row.key }),
+      open: (row) => select(row.key),
       mark: (row) => {
         if (row.endedAt !== undefined) return 'free';
         const isNew = performance.now() - row.grantedAt < NEW_MS;

@@ -1,4 +1,5 @@
 // The view state is in the URL fragment, so it survives a reload and can be shared.
+import { savePosition } from './position.js';
 
 /**
  * Returns the view state. Missing parameters are ''.
@@ -37,7 +38,16 @@ export function address(changes) {
 
 /** Navigates to address(changes), adding a history entry. */
 export function go(changes) {
+  savePosition();
   location.hash = address(changes);
+}
+
+/** Opens the details of a key, or closes them if key is ''. The list stays where it is. */
+export function select(key) {
+  savePosition();
+  const { state } = history;
+  location.hash = address({ key });
+  history.replaceState(state, '');
 }
 
 /** Like go, but replaces the history entry. Use it while the user types. */

@@ -4,7 +4,7 @@
 // height. The body is as tall as all rows together, so that the scroll bar is right, and a small
 // pool of lines is moved to wherever the user has scrolled, and filled with the rows there.
 import { h } from './dom.js';
-import { route } from './route.js';
+import { isNewEntry, restorePosition } from './position.js';
 
 /** Rows drawn above and below what is seen, so that scrolling does not show gaps. */
 const MARGIN = 6;
@@ -13,9 +13,6 @@ const MARGIN = 6;
 const DEFAULT_ROW_HEIGHT = 32;
 
 let tableCount = 0;
-
-/** By label, where each table was when the user left it: {filters, scrollTop}. */
-const positions = new Map();
 
 /** Returns a unique prefix for the IDs of a table's elements. */
 function newTableName() {
@@ -30,7 +27,6 @@ function newTableName() {
  */
 export class Table {
   element;
-  #label;
   #columns;
   #open;
   #mark;
@@ -41,8 +37,6 @@ export class Table {
   #activeId = null; // the row with the keyboard cursor
   #selectedId = null; // the row whose details are open
   #scrollToId = null; // a newly selected row, until it has loaded and been scrolled to
-  #filters = ''; // those of the route, as a string to compare
-  #returnTo = 0; // the earlier scroll position, until the rows there have loaded
   #pressedRow = null; // the row under the pointer when its button went down
   #rowHeight = 0; // of a row, in pixels; 0 until it is measured
   #frame = 0;
@@ -52,7 +46,6 @@ export class Table {
   });
 
   constructor({ label, kind, columns, open, mark = () => '' }) {
-    this.#label = label;
     this.#columns = columns;
     this.#open = open;
     this.#mark = mark;
@@ -80,8 +73,6 @@ export class Table {
   }
 
   close() {
-    const scrollTop = this.element.scrollTop || this.#returnTo;
-    positions.set(this.#label, { filters: this.#filters, scrollTop });
     this.#resizes.disconnect();
     cancelAnimationFrame(this.#frame);
   }
@@ -89,16 +80,8 @@ export class Table {
   /** Shows rows. selectedId is that of the row that is open, or null. */
   show(rows, selectedId) {
     this.#rows = rows;
-    const { prefix, find, show, events } = route();
-    const filters = JSON.stringify([prefix, find, show, events]);
-    if (filters !== this.#filters) {
-      const earlier = positions.get(this.#label);
-      positions.delete(this.#label);
-      this.#returnTo = earlier?.filters === filters ? earlier.scrollTop : 0;
-      this.element.scrollTop = 0; // to the first result
-    }
-    this.#filters = filters;
     if (selectedId !== this.#selectedId) this.#scrollToId = selectedId;
+    if (!isNewEntry()) this.#scrollToId = null; // the entry's own position comes first
     this.#selectedId = selectedId;
     this.draw();
   }
@@ -116,7 +99,7 @@ export class Table {
     this.element.setAttribute('aria-rowcount', this.#rows.length + 1);
     this.#body.hidden = this.#rows.length === 0;
     this.#body.style.height = `${this.#rows.length * height}px`;
-    if (this.#returnTo > 0) this.#scrollBack();
+    restorePosition(this.element);
     if (this.#scrollToId) this.#reveal();
 
     // Line i shows row first + i, up to but excluding row `end`. Missing lines are added, and spare
@@ -141,13 +124,6 @@ export class Table {
     } else {
       this.element.setAttribute('aria-activedescendant', activeLineId);
     }
-  }
-
-  /** Returns to the earlier position once its rows are there, unless the user has scrolled since. */
-  #scrollBack() {
-    if (this.#rows.length * this.#rowHeight < this.#returnTo) return;
-    if (this.element.scrollTop === 0) this.element.scrollTop = this.#returnTo;
-    this.#returnTo = 0;
   }
 
   /** Scrolls the selected row to the middle, unless it is already in view. */
