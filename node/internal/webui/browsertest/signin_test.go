@@ -99,6 +99,7 @@ func TestSignIn(t *testing.T) {
 		checkLeadersStatus(p, "orders", http.StatusForbidden)
 
 		p.enterToken(issuer.Token("ci:orders", time.Hour))
+		p.goTo("#/services?prefix=orders%2F") // the prefix was dropped with the former token
 		p.awaitText(".by-replica .row", "web-a\n1\nleader")
 
 		p.enterToken(issuer.Token("ci:replicas", time.Hour)) // may not read the leader's key

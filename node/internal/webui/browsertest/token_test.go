@@ -201,6 +201,8 @@ func TestPageDropsItsDataWithItsToken(t *testing.T) {
 
 			tt.lose(p, policyFile)
 			p.awaitText("#trouble button", "Enter token…")
+			p.await("the details are closed", "document.querySelector('#details').hidden")
+			p.goTo("#/leases?key=payroll%2F1")
 			p.awaitText("#details", "Unavailable")
 			p.capture("token-" + strings.Fields(name)[0])
 			for _, view := range []string{"leases", "activity", "sessions", "services", "cluster"} {

@@ -3,6 +3,10 @@
 /** The sessionStorage key of the token that the user has entered to authenticate. */
 const TOKEN = 'leasenode-token';
 
+/** The sessionStorage keys of signInNumber() and hasAccess(), which must survive a reload. */
+const SIGN_IN = 'leasenode-sign-in';
+const HAS_ACCESS = 'leasenode-has-access';
+
 /** How long a call may take. */
 const TIMEOUT_MS = 15_000;
 
@@ -18,12 +22,28 @@ export const calls = new EventTarget();
 /** Has a 'lost' event when the page may no longer show what it has read. */
 export const access = new EventTarget();
 
+/** Counts how often the tab has lost access that it had. Credentials that never worked do not count. */
+export const signInNumber = () => Number(sessionStorage.getItem(SIGN_IN));
+
+/** Whether the node has accepted the current credentials, since access was last lost. */
+export const hasAccess = () => sessionStorage.getItem(HAS_ACCESS) !== null;
+
+export function reportAccess() {
+  sessionStorage.setItem(HAS_ACCESS, '');
+}
+
+function loseAccess() {
+  if (hasAccess()) sessionStorage.setItem(SIGN_IN, signInNumber() + 1);
+  sessionStorage.removeItem(HAS_ACCESS);
+  access.dispatchEvent(new Event('lost'));
+}
+
 /**
  * Reports the failure to read something again. Do not report a first read: a user can lack a
  * permission from the start, and would then never see any data.
  */
 export function reportIfDenied(error) {
-  if (isDenial(error)) access.dispatchEvent(new Event('lost'));
+  if (isDenial(error)) loseAccess();
 }
 
 /** Whether a request lacked valid credentials, or a permission. */
@@ -51,7 +71,7 @@ export function setToken(token) {
   } else {
     sessionStorage.setItem(TOKEN, token);
   }
-  access.dispatchEvent(new Event('lost'));
+  loseAccess();
 }
 
 export const hasToken = () => sessionStorage.getItem(TOKEN) !== null;

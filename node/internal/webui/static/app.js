@@ -16,7 +16,7 @@ import { Leases } from './leases.js';
 import { LeasesView } from './leasesview.js';
 import { News } from './news.js';
 import { enterEntry, savePosition } from './position.js';
-import { go, route, select } from './route.js';
+import { claimEntry, go, route, select } from './route.js';
 import { ServicesView } from './servicesview.js';
 import { SessionsView } from './sessionsview.js';
 import { StatusPoller } from './status.js';
@@ -92,6 +92,7 @@ class App {
 
   /** Renders the current route. */
   #showRoute() {
+    claimEntry();
     this.#hash = location.hash;
     enterEntry();
     const { view, prefix, show, key } = route();

@@ -1,4 +1,5 @@
 // The view state is in the URL fragment, so it survives a reload and can be shared.
+import { signInNumber } from './api.js';
 import { savePosition } from './position.js';
 
 /**
@@ -36,6 +37,20 @@ export function address(changes) {
   return `#/${view}?${new URLSearchParams(set)}`;
 }
 
+/**
+ * Marks the current history entry with the current sign-in. An entry of an earlier one loses its
+ * names, because a click may have copied them from data that the user may no longer read.
+ */
+export function claimEntry() {
+  const signIn = signInNumber();
+  const former = history.state?.signIn;
+  if (former === undefined) {
+    history.replaceState({ ...history.state, signIn }, '');
+  } else if (former !== signIn) {
+    history.replaceState({ signIn }, '', address({ prefix: '', find: '', key: '' }));
+  }
+}
+
 /** Navigates to address(changes), adding a history entry. */
 export function go(changes) {
   savePosition();
@@ -52,6 +67,6 @@ export function select(key) {
 
 /** Like go, but replaces the history entry. Use it while the user types. */
 export function adjust(changes) {
-  history.replaceState(null, '', address(changes));
+  history.replaceState({ signIn: signInNumber() }, '', address(changes));
   dispatchEvent(new HashChangeEvent('hashchange'));
 }

@@ -1,6 +1,6 @@
 // The browser's copy of the sessions. Renewing a session causes no event, so they have to be
 // polled.
-import { get } from './api.js';
+import { get, reportIfDenied } from './api.js';
 import { ClusterClock, STALE_MS } from './clock.js';
 import { DENIED_MS } from './polled.js';
 
@@ -28,6 +28,7 @@ export class Sessions {
   #clock = new ClusterClock();
   #maxAgeMs = Infinity;
   #key;
+  #hasRead = false; // whether a poll has ever succeeded
   #nextPollAt = 0; // when to poll next; Infinity during a poll
 
   constructor(key = '') {
@@ -62,6 +63,7 @@ export class Sessions {
       const pages = await (this.#key === '' ? readAll() : readOfKey(this.#key));
       this.#byId = new Map(pages.flat().map((session) => [session.id, session]));
       this.error = null;
+      this.#hasRead = true;
       this.polledAt = began;
       this.#clock.set(0);
       this.#maxAgeMs = STALE_MS + pages.length * READ_MS;
@@ -69,6 +71,7 @@ export class Sessions {
     } catch (error) {
       this.#forget();
       this.error = error;
+      if (this.#hasRead) reportIfDenied(error);
       this.#nextPollAt = performance.now() + (error.isFinal ? DENIED_MS : READ_MS);
     }
   }

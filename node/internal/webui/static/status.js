@@ -1,4 +1,4 @@
-import { get, reportIfDenied } from './api.js';
+import { get, hasAccess, reportAccess, reportIfDenied } from './api.js';
 import { ClusterClock } from './clock.js';
 import { isUp } from './health.js';
 
@@ -36,13 +36,14 @@ export class StatusPoller {
     try {
       this.latest = await get('v1/status');
       if (this.#isClosed) return;
+      reportAccess();
       this.clock.set(this.latest.now_ms);
       this.error = null;
       for (const m of this.latest.members.filter(isUp)) this.priorities.set(m.id, m.priority);
       if (before !== null) this.#handlers.onReplaced(before, this.latest);
     } catch (error) {
       this.error = error;
-      if (this.latest !== null && !this.#isClosed) reportIfDenied(error);
+      if (hasAccess() && !this.#isClosed) reportIfDenied(error);
     }
     if (this.#isClosed) return;
     clearTimeout(this.#timer); // another call may have set it during the await
