@@ -19,8 +19,16 @@ const STUCK_MS = 1500;
  */
 export const calls = new EventTarget();
 
-/** Has a 'lost' event when the page may no longer show what it has read. */
-export const access = new EventTarget();
+/**
+ * Has a 'lost' event when the page may no longer show what it has read, and a 'changed' event when a
+ * request that was denied may now succeed. changedAt is the time of the latest such change.
+ */
+export const access = Object.assign(new EventTarget(), { changedAt: -Infinity });
+
+export function reportAccessChange() {
+  access.changedAt = performance.now();
+  access.dispatchEvent(new Event('changed'));
+}
 
 /** Counts how often the tab has lost access that it had. Credentials that never worked do not count. */
 export const signInNumber = () => Number(sessionStorage.getItem(SIGN_IN));

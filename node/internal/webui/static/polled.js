@@ -1,11 +1,11 @@
-import { reportIfDenied } from './api.js';
+import { access, reportIfDenied } from './api.js';
 import { ClusterClock } from './clock.js';
 import { duration } from './format.js';
 
 /** The time between two requests. */
 const POLL_MS = 2000;
 
-/** The delay after a denial. It is long because the node logs each one. */
+/** The delay after a denial, unless access changes. It is long because the node logs each one. */
 export const DENIED_MS = 60_000;
 
 /**
@@ -23,6 +23,7 @@ export class Polled {
   #load;
   #onRead;
   #dueAt = 0;
+  #attemptedAt = 0;
   #isReading = false;
 
   constructor(load, onRead) {
@@ -46,7 +47,9 @@ export class Polled {
 
   async poll() {
     const began = performance.now();
-    if (this.#isReading || began < this.#dueAt || document.hidden) return;
+    const isDue = began >= this.#dueAt || access.changedAt > this.#attemptedAt;
+    if (this.#isReading || !isDue || document.hidden) return;
+    this.#attemptedAt = began;
     this.#isReading = true;
     this.#dueAt = began + POLL_MS;
     try {

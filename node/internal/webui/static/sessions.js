@@ -1,6 +1,6 @@
 // The browser's copy of the sessions. Renewing a session causes no event, so they have to be
 // polled.
-import { get, reportIfDenied } from './api.js';
+import { access, get, reportIfDenied } from './api.js';
 import { ClusterClock, STALE_MS } from './clock.js';
 import { DENIED_MS } from './polled.js';
 
@@ -30,6 +30,7 @@ export class Sessions {
   #key;
   #hasRead = false; // whether a poll has ever succeeded
   #nextPollAt = 0; // when to poll next; Infinity during a poll
+  #attemptedAt = 0;
 
   constructor(key = '') {
     this.#key = key;
@@ -46,7 +47,8 @@ export class Sessions {
   /** Returns the sessions unless they are stale, and starts a poll if one is due. */
   #read() {
     if (this.#maxAgeMs < Infinity && this.#clock.age > this.#maxAgeMs) this.#forget();
-    if (performance.now() >= this.#nextPollAt) this.#poll();
+    const hasAccessChanged = access.changedAt > this.#attemptedAt && this.#nextPollAt < Infinity;
+    if (performance.now() >= this.#nextPollAt || hasAccessChanged) this.#poll();
     return this.#byId;
   }
 
@@ -59,6 +61,7 @@ export class Sessions {
   async #poll() {
     this.#nextPollAt = Infinity;
     const began = performance.now();
+    this.#attemptedAt = began;
     try {
       const pages = await (this.#key === '' ? readAll() : readOfKey(this.#key));
       this.#byId = new Map(pages.flat().map((session) => [session.id, session]));

@@ -1,9 +1,19 @@
-import { get, hasAccess, reportAccess, reportIfDenied } from './api.js';
+import {
+  get,
+  hasAccess,
+  isDenial,
+  reportAccess,
+  reportAccessChange,
+  reportIfDenied,
+} from './api.js';
 import { ClusterClock } from './clock.js';
 import { isUp } from './health.js';
 
 /** The status polling interval after an error, or while there is no leader. */
 const STATUS_RETRY_MS = 1000;
+
+/** Returns the digests of the members' policies, as a string to compare. */
+const policiesOf = ({ members }) => members.map((member) => member.policy).join();
 
 /**
  * Polls the cluster's status every handlers.intervalMs(), while the tab is visible. It calls
@@ -18,6 +28,7 @@ export class StatusPoller {
   #handlers;
   #timer = 0;
   #isClosed = false;
+  #wasDenied = false; // since the latest status
 
   constructor(handlers) {
     this.#handlers = handlers;
@@ -37,12 +48,16 @@ export class StatusPoller {
       this.latest = await get('v1/status');
       if (this.#isClosed) return;
       reportAccess();
+      const hasNewPolicy = before !== null && policiesOf(before) !== policiesOf(this.latest);
+      if (this.#wasDenied || hasNewPolicy) reportAccessChange();
+      this.#wasDenied = false;
       this.clock.set(this.latest.now_ms);
       this.error = null;
       for (const m of this.latest.members.filter(isUp)) this.priorities.set(m.id, m.priority);
       if (before !== null) this.#handlers.onReplaced(before, this.latest);
     } catch (error) {
       this.error = error;
+      this.#wasDenied ||= isDenial(error);
       if (hasAccess() && !this.#isClosed) reportIfDenied(error);
     }
     if (this.#isClosed) return;

@@ -4,7 +4,8 @@
 // Each message has lease events, the cluster time (now_ms), and a "position" in the cluster's log.
 // After a disconnect, the watch resumes from its last position, and the node replays what was
 // missed.
-import { Rejection, calls, get, identity, query, rejectionOf } from './api.js';
+import { Rejection, access, calls, get, identity, query, rejectionOf } from './api.js';
+import { DENIED_MS } from './polled.js';
 import { eventsOf } from './sse.js';
 import { Silence, Watchdog } from './watchdog.js';
 import { ENDED, failedWith } from './watchstate.js';
@@ -39,7 +40,8 @@ function endsReplay(message, atMs) {
 /**
  * A watch that reconnects until it is closed. It calls onMessage(message, isCurrent) for each
  * message; isCurrent is false while it catches up after an interruption. On failure it calls
- * onInterrupted({kind, error}). After a final rejection it waits for restart.
+ * onInterrupted({kind, error}). After a final rejection it waits for DENIED_MS, or until access
+ * changes.
  */
 export class Watch {
   #parameters;
@@ -55,6 +57,9 @@ export class Watch {
   #yieldConnection = () => {
     if (this.#canYield) this.restart();
   };
+  #onAccessChange = () => {
+    if (!document.hidden) this.#wake();
+  };
   #onVisibilityChange = () => {
     clearTimeout(this.#hideTimer);
     if (document.hidden) {
@@ -69,6 +74,7 @@ export class Watch {
     this.#position = position;
     document.addEventListener('visibilitychange', this.#onVisibilityChange);
     calls.addEventListener('stuck', this.#yieldConnection);
+    access.addEventListener('changed', this.#onAccessChange);
     this.#run();
   }
 
@@ -81,6 +87,7 @@ export class Watch {
   close() {
     this.#isClosed = true;
     clearTimeout(this.#hideTimer);
+    access.removeEventListener('changed', this.#onAccessChange);
     calls.removeEventListener('stuck', this.#yieldConnection);
     document.removeEventListener('visibilitychange', this.#onVisibilityChange);
     this.#interruptRun();
@@ -106,7 +113,9 @@ export class Watch {
 
       this.#handlers.onInterrupted(state);
       if (state.kind === 'rejected' && state.error.isFinal) {
-        await this.#untilWoken(); // a retry would fail too
+        const timer = setTimeout(this.#onAccessChange, DENIED_MS); // the status does not show every change
+        await this.#untilWoken();
+        clearTimeout(timer);
       } else {
         await this.#backOff();
       }
