@@ -1,29 +1,62 @@
 // The search, and the input fields with which the views filter their rows.
 import { h } from './dom.js';
-import { attributesText } from './format.js';
+import { attributesText, spelled, unspelled } from './format.js';
 import { adjust, go } from './route.js';
 
 /** Returns the form in which texts are compared. */
 const folded = (text) => text.normalize().toLowerCase();
 
+/** Returns a tenant's name as it was before a proxy percent-encoded it, and any other name unchanged. */
+function decoded(name) {
+  if (!name.includes('%')) return name;
+  try {
+    return decodeURIComponent(name);
+  } catch {
+    return name;
+  }
+}
+
+/** Percent-encodes each segment of a key as a proxy does, which uses Go's url.PathEscape. */
+const encoded = (key) =>
+  key.replace(/[^\w/.~$&+=:@-]/gu, (c) =>
+    c < '\x80'
+      ? `%${c.charCodeAt(0).toString(16).toUpperCase().padStart(2, '0')}`
+      : encodeURIComponent(c),
+  );
+
+/** The forms in which a search finds a name: as it is stored, as it is shown, and decoded. */
+const FORMS = [String, spelled, decoded];
+
+/** Whether text is the whole of name, in one of its forms. */
+export const isNameOf = (text, name) => FORMS.some((form) => form(name) === text);
+
+/** Returns the keys that a search text can name, the likeliest first. */
+export function keysNamedBy(find) {
+  const text = find.trim();
+  return [...new Set([find, text, unspelled(text), encoded(text)])];
+}
+
 /**
  * Filters rows by a search text, without the spaces around it. "owner:NAME" matches that owner
- * exactly, and the keys that begin with that text. textOf(row) returns the text to search, which is cached in the row.
+ * exactly, and the keys that begin with that text. textOf(row, form) returns the text to search,
+ * with form applied to each name. The text is cached in the row.
  */
 export function found(rows, find, textOf = leaseText) {
   const wanted = folded(find.trim());
   if (wanted === '') return rows;
   if (find.trimStart().startsWith('owner:')) {
     const owner = find.trimStart().slice('owner:'.length);
-    const isOwned = (row) => row.owner === owner || row.owner === owner.trim();
+    const owners = [owner, owner.trim(), unspelled(owner.trim())];
+    const isOwned = (row) => owners.includes(row.owner);
     return rows.filter((row) => isOwned(row) || row.key?.startsWith(find.trim()));
   }
-  return rows.filter((row) => (row.text ??= folded(textOf(row))).includes(wanted));
+  const allForms = (row) => [...new Set(FORMS.map((form) => textOf(row, form)))].join('\n');
+  return rows.filter((row) => (row.text ??= folded(allForms(row))).includes(wanted));
 }
 
 /** The text of a lease or an event. `from` is the previous owner in a handoff. */
-function leaseText({ key, owner, from, attributes = {} }) {
-  return `${key}\n${owner}\n${from ?? ''}\n${attributesText(attributes, String)}`;
+function leaseText({ key, owner, from, attributes = {} }, form) {
+  return `${form(key)}\n${form(owner)}\n${form(from ?? '')}\n${attributesText(attributes, form)}`;
 }
 
 /** The search field of a view, which edits the route's "find" parameter. */

@@ -74,6 +74,17 @@ export function spelled(name) {
   return hasUnclearEnds || /\\u/i.test(text) ? `"${text}"` : name;
 }
 
+/** Reverses spelled. Text that is not in quotes is returned unchanged. */
+export function unspelled(text) {
+  if (!/^".*"$/s.test(text)) return text;
+  return text
+    .slice(1, -1)
+    .replace(
+      /\\(?:(["\\])|u([\da-f]{4})|U(00(?:0[\da-f]|10)[\da-f]{4}))/g,
+      (_, plain, short, long) => plain ?? String.fromCodePoint(parseInt(short ?? long, 16)),
+    );
+}
+
 /** Like spelled, for use in a sentence, whose other words the name must not reorder. */
 export function isolated(name) {
   const text = spelled(name);

@@ -2,7 +2,7 @@
 import { get } from './api.js';
 import { bar, keyCell, nameCell, setBar, textCell } from './cells.js';
 import { h, replaceIfChanged, setText } from './dom.js';
-import { choice, findField, found, prefixField } from './filters.js';
+import { choice, findField, found, keysNamedBy, prefixField } from './filters.js';
 import { attributesText, count, counted, isolated } from './format.js';
 import { MAX_LEASES } from './leaserows.js';
 import { Polled } from './polled.js';
@@ -50,8 +50,8 @@ const isHeld = (row) => row.endedAt === undefined;
 
 /** Returns the key that a search text names, whether it is held or free, or '' if there is none. */
 async function keyNamed(find, prefix) {
-  const text = find.trim();
-  for (const key of new Set([find, text, prefix + text])) {
+  const underPrefix = keysNamedBy(find.trim()).map((key) => prefix + key);
+  for (const key of new Set([...keysNamedBy(find), ...underPrefix])) {
     if (key === '') continue;
     // Text that is too long for a key, or outside the user's permissions, is rejected.
     const lease = await get('v1/lease', { key }).catch((error) => {
@@ -314,7 +314,7 @@ export class LeasesView {
   async #submitSearch() {
     const { find, prefix } = route();
     const leases = this.#getLeases();
-    let key = [find, find.trim()].find((text) => leases.get(text) !== undefined) ?? '';
+    let key = keysNamedBy(find).find((text) => leases.get(text) !== undefined) ?? '';
     if (key === '' && this.#matches.length === 1) key = this.#matches[0].key;
     if (key === '' && this.#matches.length === 0) {
       key = await keyNamed(find, prefix).catch(() => '');

@@ -1,7 +1,7 @@
 // The services view: one row for each replica. Selecting a row lists the replica's leases.
 import { nameCell, textCell } from './cells.js';
 import { h, setText } from './dom.js';
-import { findField, found, prefixField } from './filters.js';
+import { findField, found, isNameOf, prefixField } from './filters.js';
 import { count, counted, isolated, spelled } from './format.js';
 import { Leaders } from './leaders.js';
 import { MAX_LEASES } from './leaserows.js';
@@ -128,10 +128,16 @@ export class ServicesView {
  * service, because a row does not show which of its tenants has matched.
  */
 function foundReplicas(replicas, find) {
-  const names = new Set([find, find.trim()]);
+  if (find.trim() === '') return replicas;
+  const texts = [...new Set([find, find.trim()])];
+  const isWanted = (name) => texts.some((text) => isNameOf(text, name));
   const hasTenant = ({ service, tenants }) =>
-    [...names].some((name) => tenants.includes(name) || tenants.includes(`${service}/${name}`));
-  const textOf = ({ service, owner, address }) => `${service}\n${owner}\n${address}`;
+    tenants.some(
+      (key) =>
+        isWanted(key) || (key.startsWith(`${service}/`) && isWanted(key.slice(service.length + 1))),
+    );
+  const textOf = ({ service, owner, address }, form) =>
+    [service, owner, address].map(form).join('\n');
   const byText = new Set(found(replicas, find, textOf));
   return replicas.filter((replica) => byText.has(replica) || hasTenant(replica));
 }

@@ -17,7 +17,7 @@ function leftText(session) {
   return isExpiring(session) ? duration(left(session)) : `renewing, TTL ${duration(session.ttl)}`;
 }
 
-const searchText = ({ id, owner, identity }) => `${id}\n${owner}\n${identity}`;
+const searchText = ({ id, owner, identity }, form) => [id, owner, identity].map(form).join('\n');
 
 /** The view. sessions() returns the current Sessions. */
 export class SessionsView {
