@@ -33,6 +33,7 @@ const gapText = (event) => (event.gap === null ? '' : `${span(event.gap)}, ${eve
 export class ActivityView {
   element;
   #getEvents;
+  #getLeases;
   #find = findField('Find a key or owner');
   #prefix = prefixField();
   #count = h('p', { class: 'count' });
@@ -61,8 +62,9 @@ export class ActivityView {
     ],
   });
 
-  /** getEvents() returns the current Events. */
-  constructor(getEvents) {
+  /** getEvents() returns the current Events, and getLeases() the Leases whose watch supplies them. */
+  constructor(getEvents, getLeases) {
+    this.#getLeases = getLeases;
     this.#getEvents = getEvents;
     this.element = h(
       'section',
@@ -102,7 +104,8 @@ export class ActivityView {
 
     const noun = filter === 'all' ? 'event' : 'handoff';
     const since = list.length > 0 ? `, since ${timeOfDay(list[0].wallTime)}` : '';
-    setText(this.#count, counted(rows.length, noun) + since + (caveat && `; ${caveat}`));
+    const summary = counted(rows.length, noun) + since + (caveat && `; ${caveat}`);
+    setText(this.#count, this.#getLeases().isRejected ? 'Cannot list events' : summary);
     const isFiltered = find !== '' || prefix !== '';
     setText(this.#empty.firstChild, isFiltered ? `No matching ${noun}s.` : `No recent ${noun}s.`);
     this.#empty.hidden = rows.length > 0 || caveat !== '';

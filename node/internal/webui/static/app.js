@@ -144,7 +144,11 @@ class App {
           () => this.#leases,
           () => this.#updates.schedule(),
         ),
-      activity: () => new ActivityView(() => this.#events),
+      activity: () =>
+        new ActivityView(
+          () => this.#events,
+          () => this.#leases,
+        ),
       sessions: () => new SessionsView(() => this.#leases.sessions),
       services: () =>
         new ServicesView(

@@ -46,7 +46,13 @@ function watchTrouble({ clock, watchState }, isNodeResponding, advice) {
   }
 }
 
-function rejectionText(rejection, advice = 'Enter a prefix that you have permission to read.') {
+/** The advice for a view that has none of its own. Not every view has a field for the prefix. */
+function prefixAdvice() {
+  const action = byId('prefix') === null ? 'To see leases, open Leases and enter' : 'Enter';
+  return `${action} a prefix that you have permission to read.`;
+}
+
+function rejectionText(rejection, advice = prefixAdvice()) {
   if (rejection.status === 403) return `${rejection.message}. ${advice}`;
   if (rejection.status === 401) {
     const problem = hasToken() ? 'The node has rejected your token' : 'You are not signed in';

@@ -79,6 +79,18 @@ function heldFor({ epoch, atMs, endMs, evictedMs, end }, next, row) {
 /** Whether the key has a lease that has not ended. row is undefined for an unknown key. */
 const isHeld = (row) => row !== undefined && row.endedAt === undefined;
 
+/** Evicts a lease. The node's message for one that has ended addresses its holder, so it is replaced. */
+async function evictLease({ key, epoch, now }) {
+  try {
+    return await post('v1/evict', { key, epoch, now, by: 'web UI' });
+  } catch (error) {
+    if (error.reason === 'LEASE_LOST') {
+      error.message = `Nothing was evicted, because the lease at epoch ${epoch} has already ended. Close this dialog to see who holds the key now.`;
+    }
+    throw error;
+  }
+}
+
 const note = (text) => h('p', { class: 'note' }, text);
 
 function renderWaiter({ position, owner, waited_ms: waitedMs, absent }) {
@@ -302,7 +314,7 @@ export class Details {
     const row = this.#leases.get(this.#key);
     const { epoch } = row;
     const owner = isolated(row.owner);
-    const evict = (now) => () => post('v1/evict', { key: this.#key, epoch, now, by: 'web UI' });
+    const evict = (now) => () => evictLease({ key: this.#key, epoch, now });
     const atExpiry = {
       label: 'Let the lease expire',
       detail: `${owner} can no longer renew. The key becomes free when the lease expires. There are never two owners.`,

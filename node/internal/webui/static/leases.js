@@ -70,6 +70,11 @@ export class Leases {
     return this.#rows.isFull;
   }
 
+  /** Whether the node has rejected the first listing, so that there is nothing to wait for. */
+  get isRejected() {
+    return !this.isListed && Boolean(this.watchState.error?.isFinal);
+  }
+
   get(key) {
     return this.#rows.get(key);
   }

@@ -253,7 +253,7 @@ export class LeasesView {
     } else if (leases.isLargeMode) {
       text += '; filter by prefix to see the time left';
     }
-    setText(this.#status, text);
+    setText(this.#status, leases.isRejected ? 'Cannot list leases' : text);
   }
 
   #explainIfEmpty(rows, leases, unchecked) {

@@ -94,7 +94,7 @@ export class ServicesView {
     const rows = foundReplicas(replicas, find);
     this.#table.show(rows, null);
 
-    const { error } = this.#members.watchState;
+    const { error } = (leases.isRejected ? leases : this.#members).watchState;
     if (error) {
       setText(this.#count, `Cannot list replicas: ${error.message}`);
     } else if (this.#leaders.problem !== '') {
