@@ -23,8 +23,12 @@ func DialEnvironment(options ...Option) (*Client, error) {
 		flag  string
 		value *string
 	}{
-		{"endpoints", &endpoints}, {"cluster-id", &clusterID}, {"token-file", &tokenFile},
-		{"tls-ca", &files.CA}, {"tls-cert", &files.Cert}, {"tls-key", &files.Key},
+		{"endpoints", &endpoints},
+		{"cluster-id", &clusterID},
+		{"token-file", &tokenFile},
+		{"tls-ca", &files.CA},
+		{"tls-cert", &files.Cert},
+		{"tls-key", &files.Key},
 	} {
 		value, problem := readVariable(os.Environ(), s.flag)
 		if problem != "" {
