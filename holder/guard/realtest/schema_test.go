@@ -36,7 +36,9 @@ func TestSchemaInPostgreSQL(t *testing.T) {
 		defer prepared.Close()
 		_, err = prepared.ExecContext(t.Context())
 		require.NoError(t, err)
-		require.EqualValues(t, 7, call(t, d.session(t), "a", 6))
+		newest, err := newestEpoch(d.session(t).QueryRowContext(t.Context(), callFunction, "a", 6))
+		require.NoError(t, err)
+		require.EqualValues(t, 7, newest)
 	})
 	t.Run("concurrent calls", func(t *testing.T) {
 		for _, before := range [][]string{nil, {releasedSchema}, {releasedSchema, otherFunction}} {

@@ -316,7 +316,12 @@ func TestLimitsOfEachCheckInPostgreSQL(t *testing.T) {
 
 			tx = beginWith(t, conn)
 			require.ErrorAs(t, check(t.Context(), tx, guard.Token{Key: key, Epoch: 1}), new(*guard.StaleError))
-			require.Equal(t, "1s", limit(tx), name)
+			var value string
+			err := tx.QueryRowContext(t.Context(), "SHOW idle_in_transaction_session_timeout").Scan(&value)
+			if isAborted := err != nil && strings.Contains(err.Error(), "25P02"); !isAborted { // which frees the row at once
+				require.NoError(t, err, name)
+				require.Equal(t, "1s", value, name)
+			}
 			_ = tx.Rollback() // that limit may have ended the session
 		}
 	}
