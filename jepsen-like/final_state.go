@@ -83,6 +83,7 @@ func (t *chaosRun) addDigests(ctx context.Context, endpoint string, seen map[his
 func (t *chaosRun) recordFinalState(ctx context.Context, endpoints []string) {
 	ctx, cancel := context.WithTimeout(ctx, t.evidenceTimeout())
 	defer cancel()
+	t.finalRead = t.now()
 	last, err := t.recordStored(ctx, endpoints)
 	t.watchers.Finish(ctx, last)
 	if err != nil {

@@ -44,10 +44,11 @@ type chaosRun struct {
 	processes       *holderSet          // the holders
 	nodeClients     []workload.Endpoint // one for each node; they neither retry nor fail over
 	watchers        *workload.Watchers
-	warnings        []string    // problems other than violations
-	interrupted     bool        // a signal has ended the run early
-	workloadStarted bool        // the run got past its setup, so its history is worth checking
-	keyIsImplied    atomic.Bool // a report has named no key
+	finalRead       time.Duration // when the read of the final records began
+	warnings        []string      // problems other than violations
+	interrupted     bool          // a signal has ended the run early
+	workloadStarted bool          // the run got past its setup, so its history is worth checking
+	keyIsImplied    atomic.Bool   // a report has named no key
 }
 
 // result is the outcome of a run, before checking.
@@ -90,11 +91,12 @@ func runOnce(ctx context.Context, out io.Writer, c runConfig) (result, error) {
 // info returns the run's metadata, including the flags that are needed to check it again later.
 func (t *chaosRun) info(began time.Time) history.Info {
 	info := history.Info{
-		Name:    "chaos",
-		Seed:    int64(t.seed),
-		Began:   began,
-		Length:  t.now(),
-		Options: map[string]string{optionNode: t.node, optionRerun: t.rerun, optionRecovery: t.recovery.String()},
+		Name:      "chaos",
+		Seed:      int64(t.seed),
+		Began:     began,
+		Length:    t.now(),
+		FinalRead: t.finalRead,
+		Options:   map[string]string{optionNode: t.node, optionRerun: t.rerun, optionRecovery: t.recovery.String()},
 	}
 	info.Options[optionClients] = fmt.Sprint(t.clients)
 	info.Options[optionHolders] = fmt.Sprint(t.holders)

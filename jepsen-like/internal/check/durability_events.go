@@ -47,10 +47,22 @@ type finalRecordChecker struct {
 	progress clockProgress
 }
 
+// horizon returns the last index of seg that the final records must reflect. A program beside the harness can still
+// change a key after they were read, and a watcher may see that before it stops.
+func (c finalRecordChecker) horizon(seg *segment) uint64 {
+	finalRead := c.subject.run.Info.FinalRead
+	for _, w := range seg.events {
+		if finalRead > 0 && w.When > finalRead && w.Index > c.progress.lastStoredIndex {
+			return w.Index - 1
+		}
+	}
+	return seg.untilIndex
+}
+
 // checkRetiredKeys checks that no deleted record has come back. If the watcher saw a key deleted ("retired") at epoch
 // 5, the key must end without a record, which shows as epoch 0, or with an epoch above 5.
 func (c finalRecordChecker) checkRetiredKeys(seg *segment) {
-	for key, epoch := range seg.retiredKeysAt(seg.untilIndex) {
+	for key, epoch := range seg.retiredKeysAt(c.horizon(seg)) {
 		if r := c.records[key]; r.Epoch > 0 && r.Epoch <= epoch {
 			c.report(key, "the final record is epoch %d of %q, but %s saw the key retired at epoch %d",
 				r.Epoch, r.Owner, seg.watcher, epoch)
@@ -60,7 +72,7 @@ func (c finalRecordChecker) checkRetiredKeys(seg *segment) {
 
 // checkRemainingKeys checks that every other key ends in a state that was watched, or that a late change explains.
 func (c finalRecordChecker) checkRemainingKeys(seg *segment) {
-	last := seg.stateAt(seg.untilIndex) // by key: the last state that this watcher saw
+	last := seg.stateAt(c.horizon(seg)) // by key: the last state that this watcher saw
 	for _, key := range slices.Sorted(maps.Keys(last)) {
 		r := c.records[key]
 		r.LeaseUntil = protocol.InstantFromMillis(r.LeaseUntil.Millis()) // events have whole milliseconds

@@ -2,6 +2,7 @@ package check_test
 
 import (
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -260,7 +261,31 @@ func watchNearMisses() map[string]historyEdit {
 				At:    at(405 * ms),
 			})
 		}),
-		"history is trimmed, and watched": func(r *history.Run) { r.Stored = r.Stored[storedGrantB:] },
+		"history is trimmed, and watched":       func(r *history.Run) { r.Stored = r.Stored[storedGrantB:] },
+		"a key is created after the final read": lateKey(3550 * ms),
+	}
+}
+
+// lateKey shows the watchers a new key at 3610 ms, which the final records lack.
+func lateKey(finalRead time.Duration) historyEdit {
+	return all(
+		func(r *history.Run) { r.Info.FinalRead = finalRead },
+		watch(bothWatchers, func(all []history.Watched) []history.Watched {
+			return append(all, history.Watched{
+				Mark: history.WatchEvent, Event: lease.Acquired.String(), Index: 19, At: at(3600 * ms),
+				Key: "late", Owner: "guest", Epoch: 1, LeaseUntil: at(4600 * ms),
+			}, history.Watched{Mark: history.WatchReached, Index: 19, At: at(3600 * ms)})
+		}),
+	)
+}
+
+func TestKeyThatWasWatchedBeforeTheFinalReadMustRemain(t *testing.T) {
+	for _, finalRead := range []time.Duration{0, 3700 * ms} {
+		run := goodRun()
+		lateKey(finalRead)(&run)
+		if verdict := runChecks(run, check.Options{}); !strings.Contains(verdict.Summary(), "has no matching event") {
+			t.Errorf("read at %v: got %s", finalRead, verdict.Summary())
+		}
 	}
 }
 

@@ -91,6 +91,8 @@ type Info struct {
 	Began time.Time `json:"began,omitzero"`
 	// Length is the run's duration, or 0 if unknown.
 	Length time.Duration `json:"length,omitempty"`
+	// FinalRead is when the read of the final records began, or 0 if nothing changed after that.
+	FinalRead time.Duration `json:"final_read,omitempty"`
 	// Options holds the run's settings by name.
 	Options map[string]string `json:"options,omitempty"`
 }
