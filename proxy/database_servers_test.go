@@ -6,6 +6,8 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"path"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -14,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
@@ -43,13 +46,17 @@ func (b isolatedBucket) Lists(ctx context.Context, name string) (bool, error) {
 
 // launchAt starts a replica for which an address leads to store, which is a directory without one. It does not wait.
 func (s *notesService) launchAt(address string, store *faultyStore) *notesReplica {
+	return s.launchIn(s.memory, address, store)
+}
+
+func (s *notesService) launchIn(cluster lease.Store, address string, store *faultyStore) *notesReplica {
 	r := &notesReplica{service: s, objects: store}
 	s.application = &notesApp{service: s, replica: r}
 	s.databaseStore = isolatedBucket{store, address}
 	if address == "" {
 		s.databaseStore = store
 	}
-	r.replica = s.service.launch(1, leasetest.NewFaulty(s.memory))
+	r.replica = s.service.launch(1, leasetest.NewFaulty(cluster))
 	s.replicas = append(s.replicas, r)
 	return r
 }
@@ -191,6 +198,68 @@ func TestReplicaJoinsASlowOne(t *testing.T) {
 		})
 		s.launchAt("", &faultyStore{memoryStore: s.objects.clone()}).requireWrongStore()
 		s.startAt("").write("a")
+	})
+}
+
+func TestStalledLookDelaysOnlyItsOwnProbe(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		var looks atomic.Int64
+		s.startAt("").objects.inject("get tenants/check-", func(ctx context.Context, call storeCall) error {
+			if looks.Add(1) == 1 {
+				<-ctx.Done()
+				return ctx.Err()
+			}
+			call.apply()
+			return nil
+		})
+		var second *notesReplica
+		require.InDelta(s, 11, timed(func() { second = s.startAt("") }).Seconds(), 2)
+		second.write("a")
+	})
+}
+
+// fullCluster has no room for the keys that end in one of some names.
+type fullCluster struct {
+	*leasetest.Memory
+	names  []string
+	raised atomic.Bool
+}
+
+func (c *fullCluster) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
+	if slices.Contains(c.names, path.Base(req.Key)) && !c.raised.Load() {
+		return lease.Result{}, &lease.ExhaustedError{Resource: "keys", Limit: 7, Key: req.Key}
+	}
+	return c.Memory.Acquire(ctx, req)
+}
+
+func TestQuotaIsNoProofOfTheStore(t *testing.T) {
+	for _, names := range [][]string{{"probe"}, {"witness", "probe"}} {
+		simulateNotes(t, func(s *notesService) {
+			first := s.startAt("")
+			first.write("a")
+			cluster := &fullCluster{Memory: s.memory, names: names}
+			onCopy := s.launchIn(cluster, "", &faultyStore{memoryStore: s.objects.clone()})
+			onStore := s.launchIn(cluster, "", &faultyStore{memoryStore: s.objects})
+			time.Sleep(time.Minute)
+			require.False(s, onCopy.ready())
+			require.Contains(s, onCopy.log.String(), "the limit is 7")
+			first.write("b")
+
+			cluster.raised.Store(true)
+			onCopy.requireWrongStore()
+			s.await("the other is ready", onStore.ready)
+		})
+	}
+}
+
+func TestFirstReplicaNamesTheQuotaThatItWaitsFor(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		cluster := &fullCluster{Memory: s.memory, names: []string{"witness"}}
+		r := s.launchIn(cluster, "", &faultyStore{memoryStore: s.objects})
+		s.await("it names the quota", func() bool { return strings.Contains(r.log.String(), "the limit is 7") })
+		cluster.raised.Store(true)
+		s.await("it is ready", r.ready)
+		r.write("a")
 	})
 }
 

@@ -104,9 +104,19 @@ func servers() []Mutant {
 		{
 			Name:    "silence-counts-as-a-proof",
 			Rule:    "a slow replica is not an absent one",
-			Edits:   []Edit{{File: witnessFile, Old: "case ctx.Err() != nil:\n", New: "case ctx.Err() != nil:\n\t\tcase !isExhausted:\n\t\t\treturn nil\n"}},
+			Edits:   []Edit{{File: witnessFile, Old: "case ctx.Err() != nil:\n", New: "case ctx.Err() != nil:\n\t\tcase !isVerdict(err):\n\t\t\treturn nil\n"}},
 			Package: "./proxy",
 			Test:    "TestReplicaJoinsASlowOne",
+		},
+		{
+			Name: "quota-counts-as-a-proof",
+			Rule: "a replica that cannot send its probe has proved nothing",
+			Edits: []Edit{{
+				File: witnessFile, Old: "case ctx.Err() != nil:\n",
+				New: "case ctx.Err() != nil:\n\t\tcase lease.CodeOf(err) == lease.CodeExhausted:\n\t\t\treturn nil\n",
+			}},
+			Package: "./proxy",
+			Test:    "TestQuotaIsNoProofOfTheStore",
 		},
 		{
 			Name:    "probe-read-instead-of-listed",

@@ -48,8 +48,8 @@ var (
 	errNotLooked   = errors.New("the probe was not looked for")
 )
 
-// A witness reports whether a probe is in the bound store.
-type witness func(ctx context.Context, probe string) (seen bool, err error)
+// A lookup reports whether a probe is in the bound store.
+type lookup func(ctx context.Context, probe string) (seen bool, err error)
 
 func probeName(probe string) string { return tenantsDir + "/check-" + probe }
 
@@ -125,8 +125,8 @@ func (s *Store) probeThrough(ctx context.Context, l serverList, listed listedSer
 	return other, s.probe(ctx, other.hasProbe)
 }
 
-// probe returns errNotLooked if the witness fails.
-func (s *Store) probe(ctx context.Context, look witness) error {
+// probe returns errNotLooked if the lookup fails.
+func (s *Store) probe(ctx context.Context, look lookup) error {
 	var stored []string
 	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), formerStoreTimeout)
@@ -150,7 +150,7 @@ func (s *Store) probe(ctx context.Context, look witness) error {
 	return nil
 }
 
-// hasProbe is a witness. It does not retry, which would give replication time to deliver the probe.
+// hasProbe is a lookup. It does not retry, which would give replication time to deliver the probe.
 func (s *Store) hasProbe(ctx context.Context, probe string) (bool, error) {
 	ctx = objects.WithoutRetries(ctx)
 	if s.remote != nil { // a start relies on listings
@@ -164,8 +164,8 @@ func (s *Store) hasProbe(ctx context.Context, probe string) (bool, error) {
 	return string(content) == probe, err
 }
 
-// proxiesIn returns the running proxies as a witness, which has that much time to answer. clock may be nil.
-func (s *Store) proxiesIn(cluster Cluster, clock lease.Clock, timeout time.Duration) witness {
+// proxiesIn returns a lookup by the running proxies, which have that much time to answer. clock may be nil.
+func (s *Store) proxiesIn(cluster Cluster, clock lease.Clock, timeout time.Duration) lookup {
 	return func(ctx context.Context, probe string) (bool, error) {
 		attributes := map[string]string{probeAttribute: probe}
 		h, err := holder.New(cluster, holder.Config{Attributes: attributes, Clock: clock, Logger: slog.New(slog.DiscardHandler)})
@@ -218,17 +218,27 @@ func followKey(ctx context.Context, cluster Cluster, key string, visit func(leas
 
 // answerProbes tells other processes whether their probes are in this store, until ctx ends.
 func (s *Store) answerProbes(ctx context.Context) {
+	var answering sync.WaitGroup
+	defer answering.Wait()
+	withdraw := func() {}
 	for ctx.Err() == nil {
 		_ = followKey(ctx, s.bound.cluster, s.probeKey(), func(question lease.Record) bool {
-			_ = s.answer(ctx, question) // the other process reports that it has no answer
+			withdraw() // the key has a new holder
+			looking, cancel := context.WithTimeout(ctx, answerTimeout)
+			withdraw = cancel
+			answering.Go(func() {
+				defer cancel()
+				_ = s.answer(ctx, looking, question) // the other process reports that it has no answer
+			})
 			return true
 		})
 		wakeup.Sleep(ctx, bindingInterval)
 	}
 }
 
-// answer tries until the question is withdrawn. All proxies do, and the first answer counts.
-func (s *Store) answer(ctx context.Context, question lease.Record) error {
+// answer tries until the question is withdrawn. All proxies do, and the first answer counts. The end of looking cancels
+// only the reads, because a cancelled acquire or release could block the answer's key for a TTL.
+func (s *Store) answer(ctx, looking context.Context, question lease.Record) error {
 	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
 	defer cancel()
 	cluster := s.bound.cluster
@@ -240,14 +250,14 @@ func (s *Store) answer(ctx context.Context, question lease.Record) error {
 	if !isPlainName(probe) || !isOpen() {
 		return nil
 	}
-	seen, err := s.hasProbe(ctx, probe)
+	seen, err := s.hasProbe(looking, probe)
 	if err == nil && !seen { // otherwise the other process has read this manifest
-		err = s.checkManifest(ctx) // a store that has just lost its mount lacks every object
+		err = s.checkManifest(looking) // a store that has just lost its mount lacks every object
 	}
 	if err != nil {
 		return err
 	}
-	if err := s.checkRecord(ctx); err != nil { // or this store is not the bound one
+	if err := s.checkRecord(looking); err != nil { // or this store is not the bound one
 		return err
 	}
 

@@ -65,10 +65,14 @@ func (m *Manager) awaitProof(ctx context.Context, h *holder.Holder) (*holder.Lea
 	defer cancel()
 	verdict := make(chan error, 1)
 	beginProbing := sync.OnceFunc(func() { probing.Go(func() { verdict <- m.probeUntilVerdict(ctx) }) })
-	for {
+	for warned := false; ; {
 		held, err := h.Acquire(ctx, m.config.Store.witnessKey())
 		if err == nil {
 			return held, nil
+		}
+		if lease.CodeOf(err) == lease.CodeExhausted && !warned {
+			warned = true
+			m.config.Log.Warn("waiting for room in the cluster for the check of the store; raise this limit", "error", err)
 		}
 		wait := witnessPollInterval
 		if other, ok := errors.AsType[*lease.HeldError](err); ok {
@@ -88,14 +92,10 @@ func (m *Manager) probeUntilVerdict(ctx context.Context) error {
 	s := m.config.Store
 	for timeout := joinTimeout; ctx.Err() == nil; timeout = min(2*timeout, answerTimeout) {
 		err := s.probe(m.withRetryLimit(ctx), s.proxiesIn(s.bound.cluster, s.bound.clock, timeout))
-		quota, isExhausted := errors.AsType[*lease.ExhaustedError](err)
 		switch {
 		case isVerdict(err):
 			return err
 		case ctx.Err() != nil:
-		case isExhausted && quota.RetryAfter == 0: // a quota must not stop a deployment
-			m.config.Log.Warn("starting without proof that the running replicas have the same store", "error", err)
-			return nil
 		default:
 			m.config.Log.Warn("waiting for proof that the running replicas have the same store; "+
 				"if they have lost their access to it for good, stop them", "error", err)
