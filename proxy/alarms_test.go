@@ -19,6 +19,8 @@ import (
 	"testing"
 	"time"
 
+	awshttp "github.com/aws/aws-sdk-go-v2/aws/transport/http"
+	smithyhttp "github.com/aws/smithy-go/transport/http"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -421,22 +423,58 @@ func TestAlarmRingsAfterAnotherClusterHasAdoptedTheStore(t *testing.T) {
 }
 
 // The alarm of one tenant was set while the backup was being made, after its notes had been copied.
-func TestAlarmRingsAfterACopyWithoutItsNoteWasAdopted(t *testing.T) {
-	simulateAlarms(t, func(s *notesService) {
-		former := s.start()
-		at := former.arm("late", "a", time.Minute)
-		former.loseHost()
-		direct := &faultyStore{memoryStore: s.objects}
-		require.NoError(s, direct.Delete(s.Context(), s.notes()))
+// adoptInNewCluster replaces the cluster, and has it adopt the store.
+func (s *notesService) adoptInNewCluster(direct *faultyStore) error {
+	s.memory = leasetest.NewMemory(s.clock)
+	store := tenantdb.NewStore(direct, s.config.Service)
+	_, err := store.Adopt(s.Context(), &restrictedCluster{Memory: s.memory}, func(tenantdb.Adoption) error { return nil })
+	return err
+}
 
-		s.memory = leasetest.NewMemory(s.clock)
-		store := tenantdb.NewStore(direct, s.config.Service)
-		_, err := store.Adopt(s.Context(), &restrictedCluster{Memory: s.memory}, func(tenantdb.Adoption) error { return nil })
-		require.NoError(s, err)
-		s.start()
-		s.requireRing("late", at, onTime)
-		require.NotContains(s, strings.Join(s.notes(), " "), "incomplete")
-	})
+// The repair of the notes fails at first, in each of its steps.
+func TestAlarmRingsAfterACopyWithoutItsNoteWasAdopted(t *testing.T) {
+	for _, failing := range []string{"list alarms/incomplete", "list tenants", "put alarms/", "delete alarms/incomplete"} {
+		simulateAlarms(t, func(s *notesService) {
+			former := s.start()
+			at := former.arm("late", "a", 3*time.Minute)
+			former.loseHost()
+			direct := &faultyStore{memoryStore: s.objects}
+			require.NoError(s, direct.Delete(s.Context(), s.notes()))
+			require.NoError(s, s.adoptInNewCluster(direct))
+
+			heal := s.start().objects.inject(failing, func(context.Context, storeCall) error {
+				return objects.Permanent(errors.New("broken"))
+			})
+			time.Sleep(time.Minute)
+			require.Contains(s, strings.Join(s.notes(), " "), "incomplete", failing)
+			require.Positive(s, heal(), failing)
+			s.requireRing("late", at, onTime)
+			require.NotContains(s, strings.Join(s.notes(), " "), "incomplete")
+		})
+	}
+}
+
+func TestAdoptionNeedsTheAlarmsPrefixUnlessThePolicyDeniesIt(t *testing.T) {
+	for status, succeeds := range map[int]bool{http.StatusForbidden: true, http.StatusBadRequest: false} {
+		simulateNotes(t, func(s *notesService) {
+			former := s.start()
+			former.write("a")
+			former.loseHost()
+			direct := &faultyStore{memoryStore: s.objects}
+			heal := direct.inject("put alarms/", func(context.Context, storeCall) error {
+				response := &smithyhttp.Response{Response: &http.Response{StatusCode: status}}
+				return objects.Permanent(&awshttp.ResponseError{
+					ResponseError: &smithyhttp.ResponseError{Response: response, Err: errors.New("rejected")},
+				})
+			})
+			require.Equal(s, succeeds, s.adoptInNewCluster(direct) == nil, status)
+			require.Positive(s, heal())
+			if !succeeds {
+				require.NoError(s, s.adoptInNewCluster(direct))
+			}
+			s.start().write("b")
+		})
+	}
 }
 
 func TestAlarmThatFailsIsRetriedAndDelaysNoOther(t *testing.T) {
