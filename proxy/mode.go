@@ -34,6 +34,8 @@ type mode interface {
 	// relayTime returns how long a shutdown waits for the requests that it has forwarded to peers.
 	relayTime(*instance) time.Duration
 
+	// startLimitHint returns what follows the hint for a start that a request has waited for in vain.
+	startLimitHint() string
 	// admitKey fails if no key may start now.
 	admitKey() error
 	openDatabase(context.Context, *instance, *holder.Lease) (*tenantdb.Database, error)
@@ -72,6 +74,8 @@ func (m sharedRun) prepare(inst *instance, _ *ondemand.Config[tenant]) bool {
 	inst.server, inst.alive, inst.end = server, server.Alive(), server.End
 	return true
 }
+
+func (sharedRun) startLimitHint() string { return "" }
 
 func (sharedRun) release(inst *instance) error {
 	if inst.Command == nil {
