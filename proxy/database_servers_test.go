@@ -252,6 +252,53 @@ func TestQuotaIsNoProofOfTheStore(t *testing.T) {
 	}
 }
 
+// Three replicas lose the cluster, and one on a copy starts meanwhile. Two of them have only waited for the witness's key.
+func TestReplicasThatReturnDoNotServeBesideACopy(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		away := []*notesReplica{s.startAt(""), s.startAt(""), s.startAt("")}
+		away[0].write("a")
+		for _, r := range away {
+			r.store.Partition()
+		}
+		time.Sleep(time.Minute)
+		onCopy := s.launchAt("", &faultyStore{memoryStore: s.objects.clone()})
+		s.await("the copy has taken the store's place", onCopy.ready)
+		onCopy.objects.inject("get tenants/check-", func(_ context.Context, call storeCall) error {
+			time.Sleep(5 * time.Second) // so the others could answer for each other first
+			call.apply()
+			return nil
+		})
+		for _, r := range away {
+			r.store.Heal()
+		}
+		for _, r := range away {
+			r.requireWrongStore()
+		}
+		require.NoError(s, onCopy.stop())
+	})
+}
+
+func TestReplicasThatReturnServeBesideANewOneOnTheirStore(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		all := []*notesReplica{s.startAt(""), s.startAt(""), s.startAt("")}
+		for _, r := range all {
+			r.store.Partition()
+		}
+		time.Sleep(time.Minute)
+		all = append(all, s.startAt(""))
+		for _, r := range all {
+			r.store.Heal()
+		}
+		time.Sleep(time.Minute)
+		for _, r := range all {
+			probes := r.objects.inject("put tenants/check-", reject)
+			r.write(r.name)
+			time.Sleep(10 * time.Second)
+			require.Zero(s, probes())
+		}
+	})
+}
+
 func TestFirstReplicaNamesTheQuotaThatItWaitsFor(t *testing.T) {
 	simulateNotes(t, func(s *notesService) {
 		cluster := &fullCluster{Memory: s.memory, names: []string{"witness"}}

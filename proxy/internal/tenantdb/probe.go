@@ -64,7 +64,7 @@ func isTemporary(err error) bool {
 // proveSameServer returns nil for the server of the listed addresses, errOtherServer for another, and errNoVerdict if
 // nobody can look at that server. Any other error is that of the store's own address.
 func (s *Store) proveSameServer(ctx context.Context, cluster Cluster, l serverList) error {
-	err := s.probe(ctx, s.proxiesIn(cluster, nil, askTimeout))
+	err := s.probe(ctx, s.proxiesIn(cluster, nil, "", askTimeout))
 	if !errors.Is(err, errNotLooked) {
 		return err
 	}
@@ -164,10 +164,11 @@ func (s *Store) hasProbe(ctx context.Context, probe string) (bool, error) {
 	return string(content) == probe, err
 }
 
-// proxiesIn returns a lookup by the running proxies, which have that much time to answer. clock may be nil.
-func (s *Store) proxiesIn(cluster Cluster, clock lease.Clock, timeout time.Duration) lookup {
+// proxiesIn returns a lookup by the running proxies, which have that much time to answer. Only those of group do,
+// unless it is empty. clock may be nil.
+func (s *Store) proxiesIn(cluster Cluster, clock lease.Clock, group string, timeout time.Duration) lookup {
 	return func(ctx context.Context, probe string) (bool, error) {
-		attributes := map[string]string{probeAttribute: probe}
+		attributes := map[string]string{probeAttribute: probe, groupAttribute: group}
 		h, err := holder.New(cluster, holder.Config{Attributes: attributes, Clock: clock, Logger: slog.New(slog.DiscardHandler)})
 		if err != nil {
 			return false, err
@@ -217,18 +218,24 @@ func followKey(ctx context.Context, cluster Cluster, key string, visit func(leas
 }
 
 // answerProbes tells other processes whether their probes are in this store, until ctx ends.
-func (s *Store) answerProbes(ctx context.Context) {
+func (s *Store) answerProbes(ctx context.Context, group string, log *slog.Logger) {
 	var answering sync.WaitGroup
 	defer answering.Wait()
 	withdraw := func() {}
 	for ctx.Err() == nil {
 		_ = followKey(ctx, s.bound.cluster, s.probeKey(), func(question lease.Record) bool {
 			withdraw() // the key has a new holder
+			if asked := question.Attributes[groupAttribute]; asked != "" && asked != group {
+				return true
+			}
 			looking, cancel := context.WithTimeout(ctx, answerTimeout)
 			withdraw = cancel
 			answering.Go(func() {
 				defer cancel()
-				_ = s.answer(ctx, looking, question) // the other process reports that it has no answer
+				// The other process reports that it has no answer, but cannot name a limit.
+				if err := s.answer(ctx, looking, question); lease.CodeOf(err) == lease.CodeExhausted {
+					log.Warn(noRoomForCheck, "error", err)
+				}
 			})
 			return true
 		})

@@ -118,7 +118,7 @@ func (s *service) answerAt(n network, address string) { s.answerWith(s.at(n, add
 func (s *service) answerWith(store *Store) {
 	require.NoError(s.t, s.join(store))
 	var answering sync.WaitGroup
-	answering.Go(func() { store.answerProbes(s.t.Context()) })
+	answering.Go(func() { store.answerProbes(s.t.Context(), "", slog.New(slog.DiscardHandler)) })
 	s.t.Cleanup(answering.Wait)
 }
 
@@ -231,7 +231,7 @@ func TestListedAddressCostsTheStoreNoRequest(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		require.NoError(t, s.bind(s.at(n, "alias"))) // leaves a question that is closed
-		store.answerProbes(ctx)
+		store.answerProbes(ctx, "", slog.New(slog.DiscardHandler))
 		require.Zero(t, observed.requests.Load())
 	})
 }
