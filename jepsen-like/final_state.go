@@ -83,7 +83,6 @@ func (t *chaosRun) addDigests(ctx context.Context, endpoint string, seen map[his
 func (t *chaosRun) recordFinalState(ctx context.Context, endpoints []string) {
 	ctx, cancel := context.WithTimeout(ctx, t.evidenceTimeout())
 	defer cancel()
-	t.finalRead = t.now()
 	last, err := t.recordStored(ctx, endpoints)
 	t.watchers.Finish(ctx, last)
 	if err != nil {
@@ -98,7 +97,7 @@ func (t *chaosRun) recordStored(ctx context.Context, endpoints []string) (last u
 		return 0, err
 	}
 	defer client.Close()
-	records, stored, err := readSettled(ctx, client)
+	records, stored, err := readSettled(ctx, client, func() { t.finalRead = t.now() })
 	if err != nil {
 		return 0, err
 	}
@@ -115,12 +114,14 @@ type stateReader interface {
 
 // readSettled returns records and a history that belong together. The requests of stopped holders
 // can still be in flight, so it reads until the history is the same before and after the records.
-func readSettled(ctx context.Context, r stateReader) ([]lease.Record, []lease.HistoryEntry, error) {
+// It calls listing before each read of those.
+func readSettled(ctx context.Context, r stateReader, listing func()) ([]lease.Record, []lease.HistoryEntry, error) {
 	before, err := readHistory(ctx, r)
 	if err != nil {
 		return nil, nil, err
 	}
 	for {
+		listing()
 		records, err := readRecords(ctx, r)
 		if err != nil {
 			return nil, nil, err

@@ -25,7 +25,11 @@ func (g *lateGrants) History(context.Context, lease.HistoryRequest) (lease.Histo
 
 // readSettled must keep reading until the records and the history agree, and so return both grants in each.
 func TestFinalStateIncludesRequestsInFlight(t *testing.T) {
-	records, stored, err := readSettled(t.Context(), &lateGrants{})
+	listings := 0
+	records, stored, err := readSettled(t.Context(), &lateGrants{}, func() { listings++ })
+	if listings != 3 {
+		t.Errorf("readSettled() has announced %d listings, want 3", listings)
+	}
 	if err != nil || len(records) != 2 || len(stored) != 2 {
 		t.Errorf("readSettled() = %d records and %d history entries (%v), want 2 of each", len(records), len(stored), err)
 	}
