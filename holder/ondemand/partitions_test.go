@@ -1,6 +1,7 @@
 package ondemand_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -34,6 +35,7 @@ type workers struct {
 	isCutOff  [3]atomic.Bool // from the database
 	poisoned  atomic.Value   // a key
 	isRefused atomic.Bool    // each step of each worker
+	timeout   atomic.Int64   // of a step, if it is not stepTimeout
 
 	mu      sync.Mutex
 	stepped map[string]time.Time
@@ -75,7 +77,7 @@ func (w *workers) work(worker int) ondemand.Hook[struct{}] {
 		for ctx.Err() == nil {
 			switch {
 			case w.isCutOff[worker].Load():
-				wakeup.Sleep(ctx, stepTimeout)
+				wakeup.Sleep(ctx, cmp.Or(time.Duration(w.timeout.Load()), stepTimeout))
 				return context.DeadlineExceeded
 			case w.poisoned.Load() == l.Key(), w.isRefused.Load():
 				return errors.New("bad job")
@@ -136,6 +138,28 @@ func TestPartitionsLeaveAWorkerWhoseStepsTimeOut(t *testing.T) {
 		w.run(90 * time.Second)
 		w.requireBalance()
 	})
+}
+
+// Work that has run for long says nothing of its timeout, so a first try can be too short.
+func TestWorkerWithALongTimeoutGetsItsShareBackAtMostOnce(t *testing.T) {
+	for timeout, want := range map[time.Duration]int{9 * time.Second: 0, 30 * time.Second: 1} {
+		withWorkers(t, func(w *workers) {
+			w.timeout.Store(int64(timeout))
+			w.isCutOff[1].Store(true)
+			assert.Less(w, w.run(timeout+2*time.Second), timeout+2*time.Second)
+			returns, hadShare := 0, false
+			for range 60 {
+				w.run(5 * time.Second)
+				hasShare := w.replicas[1].Metrics().Keys > 1
+				if hasShare && !hadShare {
+					returns++
+				}
+				hadShare = hasShare
+			}
+			assert.Equal(w, want, returns, timeout)
+			assert.False(w, hadShare, timeout)
+		})
+	}
 }
 
 func TestPoisonedPartitionStopsNoOther(t *testing.T) {
