@@ -48,7 +48,7 @@ func servers() []Mutant {
 		{
 			Name:    "server-vouched-for-by-a-deposed-proxy",
 			Rule:    "a proxy answers only while its binding is valid",
-			Edits:   []Edit{{File: probeFile, Old: "s.checkRecord(ctx); err != nil", New: "s.checkRecord(ctx); err != nil && false"}},
+			Edits:   []Edit{{File: probeFile, Old: "s.checkRecord(looking); err != nil", New: "s.checkRecord(ctx); err != nil && false"}},
 			Package: pkg,
 			Test:    "TestDeposedProxyVouchesForNoAddress",
 		},
