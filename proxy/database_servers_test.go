@@ -5,10 +5,12 @@ package proxy_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"path"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -275,6 +277,89 @@ func TestReplicasThatReturnDoNotServeBesideACopy(t *testing.T) {
 			r.requireWrongStore()
 		}
 		require.NoError(s, onCopy.stop())
+	})
+}
+
+func TestReplicaThatReturnsStartsNoTenantUntilItHasANewProof(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		cluster := &fullCluster{Memory: s.memory, names: []string{"probe"}}
+		away := s.launchIn(cluster, "", &faultyStore{memoryStore: s.objects})
+		s.await("it is ready", away.ready)
+		away.write("a")
+		away.store.Partition()
+		time.Sleep(time.Minute)
+		other := s.startAt("")
+		away.store.Heal()
+		time.Sleep(5 * time.Second)
+		starts := away.objects.inject("list tenants/", func(_ context.Context, call storeCall) error {
+			if !strings.Contains(call.text, "check-") {
+				s.Errorf("it has sent %q", call.text)
+			}
+			call.apply()
+			return nil
+		})
+		for i := range 4 {
+			away.do(s.Context(), noteRequest{key: fmt.Sprint("k", i), style: plain})
+		}
+		time.Sleep(time.Minute)
+		require.False(s, away.ready())
+		starts()
+
+		cluster.raised.Store(true)
+		s.await("it is ready again", away.ready)
+		require.NoError(s, other.stop())
+		away.write("b")
+	})
+}
+
+// The first to find the witness's key free must answer the others, who have asked its predecessor.
+func TestReplicasDoNotWaitForTheAnswerOfOneThatIsGone(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		gone := s.startAt("")
+		gone.write("a")
+		gone.store.Partition()
+		var next []*notesReplica
+		for range 3 {
+			next = append(next, s.launchAt("", &faultyStore{memoryStore: s.objects}))
+		}
+		took := timed(func() {
+			for _, r := range next {
+				s.await("it is ready", r.ready)
+			}
+		})
+		require.Less(s, took, s.config.TTL+time.Second)
+	})
+}
+
+// A replica of 6e94b7f6 answers any probe, but has proved nothing itself.
+func TestAnswerFromOutsideTheGroupIsNoProof(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		first := s.startAt("")
+		first.write("a")
+		first.objects.inject("get tenants/check-", func(_ context.Context, call storeCall) error {
+			time.Sleep(50 * time.Millisecond)
+			call.apply()
+			return nil
+		})
+		ctx, stop := context.WithCancel(s.Context())
+		var answering sync.WaitGroup
+		defer answering.Wait()
+		defer stop()
+		answering.Go(func() {
+			for update := range s.memory.Watch(ctx, lease.WatchRequest{Key: "tenants/sqlite/probe"}) {
+				for _, e := range update.Events {
+					answer, err := s.memory.Acquire(ctx, lease.AcquireRequest{
+						Key: "tenants/sqlite/answer", Owner: "old", TTL: time.Second,
+						Attributes: map[string]string{"probe": e.Record.Attributes["probe"], "seen": "true"},
+					})
+					if err == nil {
+						_, _ = s.memory.Release(ctx, lease.ReleaseRequest{Key: answer.Record.Key, Owner: "old", Epoch: answer.Record.Epoch})
+					}
+				}
+			}
+		})
+		s.launchAt("", &faultyStore{memoryStore: s.objects.clone()}).requireWrongStore()
+		s.startAt("").write("b")
 	})
 }
 

@@ -41,14 +41,14 @@ func servers() []Mutant {
 		{
 			Name:    "server-accepted-by-an-earlier-answer",
 			Rule:    "an answer counts only for the probe that it names",
-			Edits:   []Edit{{File: probeFile, Old: "answer.Attributes[probeAttribute] != probe", New: "answer.Epoch == 0"}},
+			Edits:   []Edit{{File: probeFile, Old: "answer.Attributes[probeAttribute] != question[probeAttribute]", New: "answer.Epoch == 0"}},
 			Package: pkg,
 			Test:    "TestCopyOnAnotherServerIsRejectedAndAnAliasIsNot",
 		},
 		{
 			Name:    "server-vouched-for-by-a-deposed-proxy",
 			Rule:    "a proxy answers only while its binding is valid",
-			Edits:   []Edit{{File: probeFile, Old: "s.checkRecord(looking); err != nil", New: "s.checkRecord(ctx); err != nil && false"}},
+			Edits:   []Edit{{File: probeFile, Old: "s.checkRecord(looking); err != nil", New: "s.checkRecord(looking); err != nil && false"}},
 			Package: pkg,
 			Test:    "TestDeposedProxyVouchesForNoAddress",
 		},
@@ -97,7 +97,7 @@ func servers() []Mutant {
 		{
 			Name:    "witness-has-no-successor",
 			Rule:    "the witness's lease is free only if no replica with a proof runs",
-			Edits:   []Edit{{File: witnessFile, Old: "held, _ = h.Await(ctx, m.config.Store.witnessKey(), inGroup(group))", New: "_ = h"}},
+			Edits:   []Edit{{File: witnessFile, Old: "held, _ = h.Await(ctx, m.config.Store.witnessKey(), inGroup(group))", New: "held = nil"}},
 			Package: "./proxy",
 			Test:    "TestReplicaOnACopyAtTheSameLocationExits",
 		},
@@ -131,6 +131,20 @@ func servers() []Mutant {
 			Edits:   []Edit{{File: probeFile, Old: `asked != "" && asked != group`, New: `asked != "" && false`}},
 			Package: "./proxy",
 			Test:    "TestReplicasThatReturnDoNotServeBesideACopy",
+		},
+		{
+			Name:    "any-answer-counts",
+			Rule:    "a replica of a release without groups proves nothing",
+			Edits:   []Edit{{File: probeFile, Old: "answer.Attributes[groupAttribute] != question[groupAttribute]", New: "false"}},
+			Package: "./proxy",
+			Test:    "TestAnswerFromOutsideTheGroupIsNoProof",
+		},
+		{
+			Name:    "tenant-starts-during-a-new-proof",
+			Rule:    "a replica opens no database while another group may have another store",
+			Edits:   []Edit{{File: witnessFile, Old: "m.lacksProof.Store(ctx.Err() == nil)", New: ""}},
+			Package: "./proxy",
+			Test:    "TestReplicaThatReturnsStartsNoTenantUntilItHasANewProof",
 		},
 		{
 			Name:    "probe-read-instead-of-listed",

@@ -174,12 +174,14 @@ func (s *Store) proxiesIn(cluster Cluster, clock lease.Clock, group string, time
 			return false, err
 		}
 		defer h.Close()
-		return s.askProxies(ctx, cluster, h, probe, timeout)
+		return s.askProxies(ctx, cluster, h, attributes, timeout)
 	}
 }
 
 // askProxies holds the probe's key until a proxy has answered.
-func (s *Store) askProxies(ctx context.Context, cluster Cluster, h *holder.Holder, probe string, timeout time.Duration) (seen bool, err error) {
+func (s *Store) askProxies(ctx context.Context, cluster Cluster, h *holder.Holder, question map[string]string,
+	timeout time.Duration,
+) (seen bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	queued := time.AfterFunc(queueTimeout, cancel)
@@ -190,7 +192,8 @@ func (s *Store) askProxies(ctx context.Context, cluster Cluster, h *holder.Holde
 		defer cancel()
 		return followKey(ctx, cluster, s.answerKey(), func(answer lease.Record) (more bool) {
 			seen = answer.Attributes[seenAttribute] == "true"
-			return answer.Attributes[probeAttribute] != probe
+			return answer.Attributes[probeAttribute] != question[probeAttribute] ||
+				answer.Attributes[groupAttribute] != question[groupAttribute] // an older release ignores the group
 		})
 	})
 	return seen, err
@@ -243,8 +246,9 @@ func (s *Store) answerProbes(ctx context.Context, group string, log *slog.Logger
 	}
 }
 
-// answer tries until the question is withdrawn. All proxies do, and the first answer counts. The end of looking cancels
-// only the reads, because a cancelled acquire or release could block the answer's key for a TTL.
+// answer looks once, and tries to respond until the question is withdrawn. All proxies do,
+// and the first answer counts. The end of looking cancels only the reads, because a canceled acquire or release could
+// block the answer's key for a TTL.
 func (s *Store) answer(ctx, looking context.Context, question lease.Record) error {
 	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
 	defer cancel()
@@ -268,7 +272,9 @@ func (s *Store) answer(ctx, looking context.Context, question lease.Record) erro
 		return err
 	}
 
-	h, err := newHolder(cluster, map[string]string{probeAttribute: probe, seenAttribute: strconv.FormatBool(seen)})
+	h, err := newHolder(cluster, map[string]string{
+		probeAttribute: probe, groupAttribute: question.Attributes[groupAttribute], seenAttribute: strconv.FormatBool(seen),
+	})
 	if err != nil {
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/proxy/internal/objects"
 )
 
 // One address or path can lead two proxies to different stores: to a copy, or to a region that lags. So a proxy serves
@@ -37,8 +38,8 @@ const (
 func (s *Store) witnessKey() string { return s.service + "/sqlite/witness" }
 
 // RunWitness proves that this proxy has the store of those that are running, calls proved, and then answers the probes
-// of others until ctx ends. If it has lost the lease or its group, it repeats all that. ttl is how long a proxy that has died
-// delays the start of the next.
+// of others until ctx ends. If another group has begun, it repeats all that, and no database opens until it has the proof.
+// ttl is how long a proxy that has died delays the start of the next.
 //
 // It returns [ErrWrongStore] if a proof fails, and nil when ctx ends.
 func (m *Manager) RunWitness(ctx context.Context, ttl time.Duration, proved func()) error {
@@ -58,9 +59,21 @@ func (m *Manager) RunWitness(ctx context.Context, ttl time.Duration, proved func
 		if err != nil {
 			return nil
 		}
+		m.lacksProof.Store(false)
 		proved()
 		m.serveAsWitness(ctx, h, group, held)
+		m.lacksProof.Store(ctx.Err() == nil)
 	}
+}
+
+// awaitNewProof waits while [Manager.RunWitness] repeats its proof.
+func (m *Manager) awaitNewProof(ctx context.Context) error {
+	for waited := time.Duration(0); m.lacksProof.Load(); waited += leasePollInterval {
+		if waited >= m.config.Timeout || !wakeup.Sleep(ctx, leasePollInterval) {
+			return fmt.Errorf("%w: no proof yet that the running replicas have the same store", objects.ErrUnavailable)
+		}
+	}
+	return nil
 }
 
 func inGroup(group string) holder.AcquireOption {
@@ -107,19 +120,25 @@ func (m *Manager) awaitProof(ctx context.Context, h *holder.Holder) (string, *ho
 // probeUntilVerdict returns the group that has answered. The error is errOtherServer, or that of ctx.
 func (m *Manager) probeUntilVerdict(ctx context.Context) (string, error) {
 	s := m.config.Store
-	for timeout := joinTimeout; ctx.Err() == nil; timeout = min(2*timeout, answerTimeout) {
+	for timeout := joinTimeout; ctx.Err() == nil; {
 		group, err := m.currentGroup(ctx)
+		hasChanged := false
 		if err == nil {
-			err = s.probe(m.withRetryLimit(ctx), s.proxiesIn(s.bound.cluster, s.bound.clock, group, timeout))
+			hasChanged = m.whileGroupLasts(ctx, group, witnessPollInterval, func(ctx context.Context) {
+				err = s.probe(m.withRetryLimit(ctx), s.proxiesIn(s.bound.cluster, s.bound.clock, group, timeout))
+			})
 		}
 		switch {
 		case isVerdict(err):
 			return group, err
 		case ctx.Err() != nil:
+		case hasChanged:
+			timeout = joinTimeout
 		default:
 			m.config.Log.Warn("waiting for proof that the running replicas have the same store; "+
 				"if they have lost their access to it for good, stop them", "error", err)
 			wakeup.Sleep(ctx, time.Second)
+			timeout = min(2*timeout, answerTimeout)
 		}
 	}
 	return "", ctx.Err()
@@ -133,45 +152,47 @@ func (m *Manager) currentGroup(ctx context.Context) (string, error) {
 	return current.Record.Attributes[groupAttribute], err
 }
 
-// awaitSuccession waits for the witness's lease. It returns nil if another group has that, or ctx has ended.
-func (m *Manager) awaitSuccession(ctx context.Context, h *holder.Holder, group string) (held *holder.Lease) {
+// whileGroupLasts runs f with a context that ends once another group has begun, and reports whether that has happened.
+func (m *Manager) whileGroupLasts(ctx context.Context, group string, interval time.Duration, f func(context.Context)) (hasChanged bool) {
 	var checking sync.WaitGroup
-	defer checking.Wait()
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	checking.Go(func() {
-		for wakeup.Sleep(ctx, bindingInterval) {
-			if current, err := m.currentGroup(ctx); err == nil && current != group {
-				cancel()
+		defer cancel()
+		for !hasChanged && wakeup.Sleep(ctx, interval) {
+			current, err := m.currentGroup(ctx)
+			hasChanged = err == nil && current != group
+		}
+	})
+	f(ctx)
+	cancel()
+	checking.Wait()
+	return hasChanged
+}
+
+// serveAsWitness answers probes, and holds the witness's lease or waits for it. It returns when another proxy has started
+// without a proof. held is nil unless this proxy has the lease already.
+func (m *Manager) serveAsWitness(ctx context.Context, h *holder.Holder, group string, held *holder.Lease) {
+	m.whileGroupLasts(ctx, group, bindingInterval, func(ctx context.Context) {
+		var answering sync.WaitGroup
+		defer answering.Wait()
+		answering.Go(func() { m.config.Store.answerProbes(ctx, group, m.config.Log) })
+		for {
+			if held != nil {
+				holdUntilLost(ctx, held)
+			}
+			held, _ = h.Await(ctx, m.config.Store.witnessKey(), inGroup(group))
+			if held == nil && !wakeup.Sleep(ctx, bindingInterval) {
+				return
 			}
 		}
 	})
-	for {
-		held, _ = h.Await(ctx, m.config.Store.witnessKey(), inGroup(group))
-		if held != nil || !wakeup.Sleep(ctx, bindingInterval) {
-			return held
-		}
-	}
 }
 
-// serveAsWitness answers probes, and holds the witness's lease or waits for it. It returns when another proxy may have
-// started without a proof. held is nil unless this proxy has the lease already.
-func (m *Manager) serveAsWitness(ctx context.Context, h *holder.Holder, group string, held *holder.Lease) {
-	var tasks sync.WaitGroup
-	defer tasks.Wait()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	tasks.Go(func() { m.config.Store.answerProbes(ctx, group, m.config.Log) })
-
-	if held == nil {
-		held = m.awaitSuccession(ctx, h, group)
-	}
-	if held == nil {
-		return
-	}
+// holdUntilLost also returns when ctx ends. It releases the lease.
+func holdUntilLost(ctx context.Context, held *holder.Lease) {
 	for held.AwaitHeld(ctx) == nil && wakeup.Await(ctx, held.Context().Done()) {
 	}
-	releasing, stopReleasing := context.WithTimeout(context.WithoutCancel(ctx), witnessReleaseTimeout)
-	defer stopReleasing()
+	releasing, cancel := context.WithTimeout(context.WithoutCancel(ctx), witnessReleaseTimeout)
+	defer cancel()
 	_ = held.Release(releasing)
 }
