@@ -3,6 +3,7 @@ package fsm
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -56,10 +57,10 @@ func VerifySnapshot(source io.Reader) error {
 
 // SnapshotPosition returns the index and term of the last entry in a snapshot, which can be later
 // than those under which raft has stored it (see [FSM.Snapshot]). It reads only the beginning.
-// Errors: those of source, [*CorruptSnapshotError], [*UnknownSnapshotError].
-func SnapshotPosition(source io.Reader) (index, term uint64, err error) {
+// maxVersion is like [Config].EntryVersion. Errors: those of source, [*CorruptSnapshotError], [*UnknownSnapshotError].
+func SnapshotPosition(source io.Reader, maxVersion uint64) (index, term uint64, err error) {
 	r := newFrameReader(source)
-	if err := r.header(snapshotMagic, EntryVersion); err != nil {
+	if err := r.header(snapshotMagic, cmp.Or(maxVersion, EntryVersion)); err != nil {
 		return 0, 0, err
 	}
 	c := &checker{corrupt: r.corrupt, into: discard{}}

@@ -64,6 +64,7 @@ func (n *Node) raftStores() raftnet.Stores {
 		Stable:        n.stores.Stable,
 		Snapshots:     n.stores.Snapshots,
 		SnapshotBytes: n.stores.SnapshotBytes,
+		EntryVersion:  n.deps.EntryVersion,
 	}
 }
 

@@ -73,7 +73,7 @@ func checkLength(identity *peer.Identity, stores Stores) error {
 	end, err := stores.Logs.LastIndex()
 	if err == nil && identity.ShortLogEvidence(end) != "" { // reading the snapshots is slow, and rarely needed
 		var inSnapshots uint64
-		inSnapshots, err = snapshotsEnd(stores.Snapshots)
+		inSnapshots, err = snapshotsEnd(stores.Snapshots, stores.EntryVersion)
 		end = max(end, inSnapshots)
 	}
 	if err != nil {
@@ -86,7 +86,7 @@ func checkLength(identity *peer.Identity, stores Stores) error {
 }
 
 // snapshotsEnd returns the last index in any snapshot. One can contain more than its label says, even more than a later one.
-func snapshotsEnd(store raft.SnapshotStore) (end uint64, err error) {
+func snapshotsEnd(store raft.SnapshotStore, maxVersion uint64) (end uint64, err error) {
 	snapshots, err := store.List()
 	if err != nil {
 		return 0, err
@@ -96,7 +96,7 @@ func snapshotsEnd(store raft.SnapshotStore) (end uint64, err error) {
 		if err != nil {
 			return 0, err
 		}
-		index, _, err := fsm.SnapshotPosition(content)
+		index, _, err := fsm.SnapshotPosition(content, maxVersion)
 		if err := errors.Join(err, content.Close()); err != nil {
 			return 0, err
 		}

@@ -82,6 +82,8 @@ type Stores struct {
 	// SnapshotBytes returns the size of the newest snapshot, or 0 if there is none. It is nil if
 	// the store does not know sizes.
 	SnapshotBytes func() uint64
+	// EntryVersion is the highest version that the snapshots may have; 0 means [fsm.EntryVersion].
+	EntryVersion uint64
 }
 
 // Tuning holds the timeouts of consensus, and the limits of the log. Safety depends on none of them.

@@ -50,12 +50,17 @@ func TestSnapshotThatExceedsItsLabelIsNoRollback(t *testing.T) {
 		require.NoError(t, raftnet.InitLog(identity, stores))
 		for label, content := range map[uint64]uint64{5: 9, 7: 7} {
 			_, data := f.snapshotOf(newLeaderLog().through(9, 2), content)
+			if label == 7 { // as in a test of an upgrade
+				data[len("LEASENOD")]++
+			}
 			sink, err := snapshots.Create(raft.SnapshotVersionMax, label, 2, raft.Configuration{}, 1, nil)
 			require.NoError(t, err)
 			_, err = sink.Write(data)
 			require.NoError(t, errors.Join(err, sink.Close()))
 		}
 		identity.Progress = 9
+		require.ErrorContains(t, raftnet.InitLog(identity, stores), "upgrade to a newer leasenode")
+		stores.EntryVersion = fsm.EntryVersion + 1
 		require.NoError(t, raftnet.InitLog(identity, stores))
 		identity.Progress = 10
 		require.ErrorContains(t, raftnet.InitLog(identity, stores), "older copy")

@@ -133,7 +133,7 @@ func (n *dataDir) correctPosition(s *storage.Snapshot) {
 		return
 	}
 	defer func() { _ = file.Close() }()
-	if index, term, err := fsm.SnapshotPosition(file); err == nil && s.Corruption == nil && index > s.Index {
+	if index, term, err := fsm.SnapshotPosition(file, fsm.EntryVersion); err == nil && s.Corruption == nil && index > s.Index {
 		s.Index = index
 		s.Term = term
 	}
