@@ -26,7 +26,7 @@ func (p *proxy) metricsHandler() http.Handler {
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
 	mux.HandleFunc("GET /readyz", p.serveReadiness)
 	mux.HandleFunc("GET /debug/pprof/", func(w http.ResponseWriter, _ *http.Request) {
-		http.Error(w, `the profiles have a loopback port of their own; find "serving profiles" in the proxy's log`, http.StatusNotFound)
+		http.Error(w, `the profiles have a loopback port of their own; find "profiles are available" in the proxy's log`, http.StatusNotFound)
 	})
 	return mux
 }

@@ -17,7 +17,7 @@ func (p *proxy) serveProfiles() (stop func()) {
 		p.Log.Warn("cannot serve profiles", "error", err)
 		return func() {}
 	}
-	p.Log.Info("serving profiles", "url", "http://"+listener.Addr().String()+"/debug/pprof/")
+	p.Log.Info("profiles are available", "url", "http://"+listener.Addr().String()+"/debug/pprof/")
 	server := p.newServer("", rejectOtherHosts(profiles.Handler()))
 	server.ReadTimeout = p.ClientTimeout
 	p.tasks.Go(func() { _ = server.Serve(p.limits.Metrics.Limit(listener)) }) // the clients do not need it
