@@ -5,7 +5,6 @@ package proxy_test
 import (
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"path"
 	"slices"
@@ -280,7 +279,7 @@ func TestReplicasThatReturnDoNotServeBesideACopy(t *testing.T) {
 	})
 }
 
-func TestReplicaThatReturnsStartsNoTenantUntilItHasANewProof(t *testing.T) {
+func TestReplicaThatReturnsIsNotReadyUntilItHasANewProof(t *testing.T) {
 	simulateNotes(t, func(s *notesService) {
 		cluster := &fullCluster{Memory: s.memory, names: []string{"probe"}}
 		away := s.launchIn(cluster, "", &faultyStore{memoryStore: s.objects})
@@ -290,20 +289,8 @@ func TestReplicaThatReturnsStartsNoTenantUntilItHasANewProof(t *testing.T) {
 		time.Sleep(time.Minute)
 		other := s.startAt("")
 		away.store.Heal()
-		time.Sleep(5 * time.Second)
-		starts := away.objects.inject("list tenants/", func(_ context.Context, call storeCall) error {
-			if !strings.Contains(call.text, "check-") {
-				s.Errorf("it has sent %q", call.text)
-			}
-			call.apply()
-			return nil
-		})
-		for i := range 4 {
-			away.do(s.Context(), noteRequest{key: fmt.Sprint("k", i), style: plain})
-		}
 		time.Sleep(time.Minute)
 		require.False(s, away.ready())
-		starts()
 
 		cluster.raised.Store(true)
 		s.await("it is ready again", away.ready)

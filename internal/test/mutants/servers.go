@@ -142,9 +142,16 @@ func servers() []Mutant {
 		{
 			Name:    "tenant-starts-during-a-new-proof",
 			Rule:    "a replica opens no database while another group may have another store",
+			Edits:   []Edit{{File: "proxy/internal/tenantdb/open.go", Old: "m.awaitNewProof(ctx); err != nil", New: "ctx.Err(); err != nil"}},
+			Package: pkg,
+			Test:    "TestNoDatabaseOpensUntilANewProofArrives",
+		},
+		{
+			Name:    "replica-ready-during-a-new-proof",
+			Rule:    "a replica is not ready while another group may have another store",
 			Edits:   []Edit{{File: witnessFile, Old: "m.lacksProof.Store(ctx.Err() == nil)", New: ""}},
 			Package: "./proxy",
-			Test:    "TestReplicaThatReturnsStartsNoTenantUntilItHasANewProof",
+			Test:    "TestReplicaThatReturnsIsNotReadyUntilItHasANewProof",
 		},
 		{
 			Name:    "probe-read-instead-of-listed",

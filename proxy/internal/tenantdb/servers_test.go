@@ -508,3 +508,18 @@ func TestListOfServersIsBounded(t *testing.T) {
 		}
 	}
 }
+
+func TestNoDatabaseOpensUntilANewProofArrives(t *testing.T) {
+	onFakeClock(t, func(t *testing.T) {
+		r := newSerialService(t).replica()
+		r.lacksProof.Store(true)
+		_, err := r.Open(t.Context(), r.acquire(acme))
+		require.ErrorIs(t, err, objects.ErrUnavailable)
+		require.ErrorContains(t, err, "no proof yet")
+
+		began := time.Now()
+		time.AfterFunc(r.config.Timeout/2, func() { r.lacksProof.Store(false) })
+		r.start(acme + "2").write("a").stop()
+		require.GreaterOrEqual(t, time.Since(began), r.config.Timeout/2)
+	})
+}
