@@ -19,7 +19,7 @@ import (
 // only after a running one has seen its probe, or if none is running.
 //
 // The witness's lease tells which is the case. One of the proxies that answer probes holds it, and the others wait for
-// it, so it is free only if there is none. A proxy without a proof never joins that queue, and answers no probe. One whose
+// it, so it is normally free only if there is none. A proxy without a proof never joins that queue, and answers no probe. One whose
 // store is down remains a witness, or a proxy with a copy would take its place during the outage.
 //
 // A partition or a quota can still empty the queue. So whoever finds the lease free begins a "group", whose random name
