@@ -25,7 +25,9 @@ import (
 
 // The guide's program runs on three workers, of which one loses its database.
 func TestGuideSharesPartitionsAmongWorkers(t *testing.T) {
-	d, worker := postgreSQL(t), buildGuide(t)
+	d := postgreSQL(t)
+	blocks := guideBlocks(t)
+	worker := buildWorker(t, blocks[0], blocks[1])
 	leasenode := filepath.Join(os.Getenv("LEASENODE_TEST_BIN"), "leasenode")
 	cluster := "LEASENODE_ENDPOINTS=" + startCluster(t, leasenode)
 	run(t, "", []string{"DATABASE_URL=" + d.source}, worker, "migrate")
@@ -70,33 +72,79 @@ func TestGuideSharesPartitionsAmongWorkers(t *testing.T) {
 	require.Equal(t, []int{1064, 1064}, []int{results, distinct})
 }
 
-// buildGuide runs the guide's test, checks that its change for a chaos test compiles, and returns its program.
-func buildGuide(t *testing.T) (worker string) {
-	root, err := filepath.Abs("../../..")
-	require.NoError(t, err)
-	read := func(path string) string {
-		content, err := os.ReadFile(filepath.Join(root, path))
-		require.NoError(t, err)
-		return string(content)
+func TestGuideChaosRunFailsOnlyWithoutTheGuard(t *testing.T) {
+	blocks := guideBlocks(t)
+	guarded := blocks[0]
+	for old, edited := range map[string]string{
+		"import (":                    `import ("` + module + `/jepsen-like/reporter"`,
+		"(found bool, err error) {\n": "(found bool, err error) {\n" + blocks[3],
+		"return true, tx.Commit()":    blocks[2],
+	} {
+		i := strings.LastIndex(guarded, old)
+		require.Positive(t, i, old)
+		guarded = guarded[:i] + edited + guarded[i+len(old):]
 	}
-	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(read("docs/guides/partitions.md"), -1)
-	require.Len(t, blocks, 3)
-	const module = "github.com/leasenode/leasenode"
-	reporting := strings.NewReplacer("return true, tx.Commit()", blocks[2][1], "import (", `import ("`+module+`/jepsen-like/reporter"`)
-	driver := regexp.MustCompile(`github.com/jackc/pgx/v5 \S+`).FindString(read("holder/guard/realtest/go.mod"))
+	unguarded := regexp.MustCompile(`(?s)if err := sqlguard.PostgreSQL.Check.*?}|"\S+/holder/guard"`).ReplaceAllString(guarded, "")
+
+	for _, c := range []struct {
+		name, source, output string
+		exitCode             int
+	}{
+		{"guarded", guarded, "PASS: the application", 0},
+		{"unguarded", unguarded, `the resource accepted token \d+ .* after token \d+`, 1},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			d := postgreSQL(t)
+			worker, env := buildWorker(t, c.source, "package main"), []string{"DATABASE_URL=" + d.source}
+			run(t, "", env, worker, "migrate")
+			_, err := d.connect(t).ExecContext(t.Context(),
+				"INSERT INTO jobs (partition) SELECT 'jobs/' || n % 64 FROM generate_series(1, 200000) n")
+			require.NoError(t, err)
+
+			harness := exec.CommandContext(t.Context(), filepath.Join(os.Getenv("LEASENODE_TEST_BIN"), "jepsen-like"),
+				"--workload-command", worker, "--out", filepath.Join(t.TempDir(), "run"))
+			harness.Env = append(os.Environ(), env...)
+			output, err := harness.CombinedOutput()
+			assert.Equal(t, c.exitCode, harness.ProcessState.ExitCode(), "%v\n%s", err, output)
+			assert.Regexp(t, c.output, string(output))
+		})
+	}
+}
+
+const module, root = "github.com/leasenode/leasenode", "../../.."
+
+func readFromRoot(t *testing.T, path string) string {
+	content, err := os.ReadFile(filepath.Join(root, path))
+	require.NoError(t, err)
+	return string(content)
+}
+
+// guideBlocks returns the guide's program, its test, and the end and the beginning of doJob for a chaos test.
+func guideBlocks(t *testing.T) (blocks []string) {
+	for _, match := range regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(readFromRoot(t, "docs/guides/partitions.md"), -1) {
+		blocks = append(blocks, match[1])
+	}
+	require.Len(t, blocks, 4)
+	return blocks
+}
+
+// buildWorker runs a program's test, and returns its binary.
+func buildWorker(t *testing.T, source, test string) string {
+	clone, err := filepath.Abs(root)
+	require.NoError(t, err)
+	driver := regexp.MustCompile(`github.com/jackc/pgx/v5 \S+`).FindString(readFromRoot(t, "holder/guard/realtest/go.mod"))
 	project := t.TempDir()
-	require.NoError(t, os.Mkdir(filepath.Join(project, "chaos"), 0o700))
 	for name, content := range map[string]string{
-		"go.mod":        fmt.Sprintf("module worker\ngo 1.27.0\nrequire %s v0.0.0\nreplace %[1]s => %q\nrequire %s\n", module, root, driver),
-		"go.sum":        read("go.sum") + read("holder/guard/realtest/go.sum"), // so that the module cache is enough
-		"main.go":       blocks[0][1],
-		"main_test.go":  blocks[1][1],
-		"chaos/main.go": reporting.Replace(blocks[0][1]),
+		"go.mod":       fmt.Sprintf("module worker\ngo 1.27.0\nrequire %s v0.0.0\nreplace %[1]s => %q\nrequire %s\n", module, clone, driver),
+		"go.sum":       readFromRoot(t, "go.sum") + readFromRoot(t, "holder/guard/realtest/go.sum"), // so that the module cache is enough
+		"main.go":      source,
+		"main_test.go": test,
 	} {
 		require.NoError(t, os.WriteFile(filepath.Join(project, name), []byte(content), 0o600))
 	}
 	env := []string{"GOWORK=off"}
-	run(t, project, env, "go", "test", "-mod=mod", "-vet=off", "./...")
+	run(t, project, env, "go", "test", "-mod=mod", "-vet=off", ".")
 	run(t, project, env, "go", "build", "-mod=mod", "-o", "worker", ".")
 	return filepath.Join(project, "worker")
 }
