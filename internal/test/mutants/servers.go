@@ -34,7 +34,7 @@ func servers() []Mutant {
 		{
 			Name:    "server-accepted-after-one-probe",
 			Rule:    "every probe must be seen, because replication can deliver some in time",
-			Edits:   []Edit{{File: probeFile, Old: "range probeRounds {", New: "range 1 {"}},
+			Edits:   []Edit{{File: probeFile, Old: "*passed < probeRounds;", New: "*passed < 1;"}},
 			Package: pkg,
 			Test:    "TestEveryProbeMustBeSeen",
 		},
@@ -152,6 +152,17 @@ func servers() []Mutant {
 			Edits:   []Edit{{File: witnessFile, Old: "m.lacksProof.Store(ctx.Err() == nil)", New: ""}},
 			Package: "./proxy",
 			Test:    "TestReplicaThatReturnsIsNotReadyUntilItHasANewProof",
+		},
+		{
+			Name: "new-proof-waits-for-a-stuck-look",
+			Rule: "a replica notices another group, even if its look for a probe cannot be canceled",
+			Edits: []Edit{{
+				File: witnessFile,
+				Old:  "m.goUnlessClosed(func() { m.config.Store.answerProbes(ctx, group, m.config.Log) })",
+				New:  "var g sync.WaitGroup; defer g.Wait(); g.Go(func() { m.config.Store.answerProbes(ctx, group, m.config.Log) })",
+			}},
+			Package: "./proxy",
+			Test:    "TestStuckLookDoesNotKeepAReplicaServingBesideACopy",
 		},
 		{
 			Name:    "probe-read-instead-of-listed",

@@ -127,13 +127,18 @@ func (s *Store) probeThrough(ctx context.Context, l serverList, listed listedSer
 
 // probe returns errNotLooked if the lookup fails.
 func (s *Store) probe(ctx context.Context, look lookup) error {
+	return s.resumeProbing(ctx, look, new(0))
+}
+
+// resumeProbing is like probe, but counts in passed the probes that have been seen, also by earlier calls.
+func (s *Store) resumeProbing(ctx context.Context, look lookup, passed *int) error {
 	var stored []string
 	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), formerStoreTimeout)
 		defer cancel()
 		_ = s.objects.Delete(ctx, stored) // nothing reads one that stays
 	}()
-	for range probeRounds {
+	for ; *passed < probeRounds; *passed++ {
 		probe := rand.Text()
 		stored = append(stored, probeName(probe))
 		if err := s.putBytes(ctx, probeName(probe), []byte(probe)); err != nil {

@@ -120,12 +120,17 @@ func (m *Manager) awaitProof(ctx context.Context, h *holder.Holder) (string, *ho
 // probeUntilVerdict returns the group that has answered. The error is errOtherServer, or that of ctx.
 func (m *Manager) probeUntilVerdict(ctx context.Context) (string, error) {
 	s := m.config.Store
+	// Proxies take turns with each probe. If they began again after a missed turn, none might ever finish.
+	asked, passed := "", 0
 	for timeout := joinTimeout; ctx.Err() == nil; {
 		group, err := m.currentGroup(ctx)
 		hasChanged := false
 		if err == nil {
+			if group != asked {
+				asked, passed = group, 0
+			}
 			hasChanged = m.whileGroupLasts(ctx, group, witnessPollInterval, func(ctx context.Context) {
-				err = s.probe(m.withRetryLimit(ctx), s.proxiesIn(s.bound.cluster, s.bound.clock, group, timeout))
+				err = s.resumeProbing(m.withRetryLimit(ctx), s.proxiesIn(s.bound.cluster, s.bound.clock, group, timeout), &passed)
 			})
 		}
 		switch {
@@ -173,9 +178,8 @@ func (m *Manager) whileGroupLasts(ctx context.Context, group string, interval ti
 // without a proof. held is nil unless this proxy has the lease already.
 func (m *Manager) serveAsWitness(ctx context.Context, h *holder.Holder, group string, held *holder.Lease) {
 	m.whileGroupLasts(ctx, group, bindingInterval, func(ctx context.Context) {
-		var answering sync.WaitGroup
-		defer answering.Wait()
-		answering.Go(func() { m.config.Store.answerProbes(ctx, group, m.config.Log) })
+		// Only Close waits for that. A look that is stuck in a file system must not delay the new proof.
+		m.goUnlessClosed(func() { m.config.Store.answerProbes(ctx, group, m.config.Log) })
 		for {
 			if held != nil {
 				holdUntilLost(ctx, held)

@@ -1,0 +1,130 @@
+//go:build unix
+
+package proxy_test
+
+import (
+	"context"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/leasenode/leasenode/internal/base/wakeup"
+)
+
+// launchSlow starts a replica that takes d for each call to the store that begins with prefix.
+func (s *notesService) launchSlow(prefix string, d time.Duration) *notesReplica {
+	store := &faultyStore{memoryStore: s.objects}
+	store.inject(prefix, func(ctx context.Context, call storeCall) error {
+		if !wakeup.Sleep(ctx, d) {
+			return ctx.Err()
+		}
+		call.apply()
+		return nil
+	})
+	return s.launchAt("", store)
+}
+
+func countReady(replicas []*notesReplica) int {
+	return len(slices.DeleteFunc(slices.Clone(replicas), func(r *notesReplica) bool { return !r.ready() }))
+}
+
+// They take turns with the probe's key, and each turn outlasts the time for which the others queue.
+func TestSeveralReplicasJoinASlowOne(t *testing.T) {
+	for joiners, look := range map[int]time.Duration{2: 6 * time.Second, 4: 4500 * time.Millisecond} {
+		t.Run(fmt.Sprint(joiners), func(t *testing.T) {
+			simulateNotes(t, func(s *notesService) {
+				first := s.launchSlow("get tenants/check-", look)
+				s.await("it is ready", first.ready)
+				first.write("a")
+				var next []*notesReplica
+				for range joiners {
+					next = append(next, s.launchSlow("get tenants/check-", look))
+					time.Sleep(1700 * time.Millisecond)
+				}
+				s.await("all are ready", func() bool { return countReady(next) == joiners })
+			})
+		})
+	}
+}
+
+// Its look for an earlier probe is stuck in the file system, where it cannot be canceled.
+func TestStuckLookDoesNotKeepAReplicaServingBesideACopy(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		away := s.startAt("")
+		away.write("a")
+		stuck, unstick := context.WithCancel(s.Context())
+		defer unstick()
+		heal := away.objects.inject("get tenants/check-", func(ctx context.Context, call storeCall) error {
+			<-stuck.Done()
+			return reject(ctx, call)
+		})
+		joined := s.launchAt("", &faultyStore{memoryStore: s.objects})
+		time.Sleep(5 * time.Second)
+		heal()
+		s.await("the other is ready", joined.ready)
+		require.NoError(s, joined.stop())
+
+		away.store.Partition()
+		time.Sleep(time.Minute)
+		copied := s.objects.clone()
+		onCopy := s.launchAt("", &faultyStore{memoryStore: copied})
+		s.await("the copy has taken the store's place", onCopy.ready)
+		away.store.Heal()
+		time.Sleep(5 * time.Minute)
+		for i := range 8 {
+			away.fetchLine(s.Context(), noteRequest{key: fmt.Sprint("k", i), style: plain, note: "x"})
+		}
+		require.Zero(s, countTenants(s.objects, "k"), "the copy has %d other new tenants", countTenants(copied, "k"))
+		unstick()
+		away.requireWrongStore()
+		require.NoError(s, onCopy.stop())
+	})
+}
+
+func countTenants(store *memoryStore, prefix string) int {
+	dirs := map[string]bool{}
+	for name := range store.clone().objects {
+		if strings.HasPrefix(name, "tenants/t-"+prefix) {
+			dirs[path.Dir(name)] = true
+		}
+	}
+	return len(dirs)
+}
+
+// A new replica is the first to reach the cluster after a short outage, and then loses its store, which may be a copy.
+func TestReplicasThatReturnWaitForANewOneWithoutItsStore(t *testing.T) {
+	for name, repair := range map[string]func(r *notesReplica, heal func() int){
+		"its store returns": func(_ *notesReplica, heal func() int) { heal() },
+		"it is stopped":     func(r *notesReplica, _ func() int) { require.NoError(r.s, r.stop()) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulateNotes(t, func(s *notesService) {
+				all := []*notesReplica{s.startAt(""), s.startAt(""), s.startAt("")}
+				all[0].write("a")
+				for _, r := range all {
+					r.store.Partition()
+				}
+				time.Sleep(4 * time.Second)
+				next := s.startAt("")
+				heal := next.objects.inject("", reject)
+				for _, r := range all {
+					r.store.Heal()
+				}
+				time.Sleep(time.Minute)
+				attempts := 0
+				startsTenant := func() bool {
+					attempts++
+					return all[0].do(s.Context(), noteRequest{key: "b", style: plain, note: fmt.Sprint("x", attempts)}).succeeded
+				}
+				require.False(s, startsTenant())
+				repair(next, heal)
+				s.await("a tenant starts", startsTenant)
+			})
+		})
+	}
+}
