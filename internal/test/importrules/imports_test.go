@@ -43,7 +43,9 @@ func packages(t *testing.T) []pkg {
 	var all []pkg
 	for line := range strings.Lines(strings.ReplaceAll(string(out), module, "")) {
 		fields := strings.Fields(line)
-		all = append(all, pkg{path: fields[0], name: fields[1], deps: fields[2:]})
+		if fields[0]+"/" != module { // the README has its readers save a program in the root
+			all = append(all, pkg{path: fields[0], name: fields[1], deps: fields[2:]})
+		}
 	}
 	return all
 }
