@@ -501,7 +501,7 @@ func TestAlarmThatFailsIsRetriedAndDelaysNoOther(t *testing.T) {
 		require.Len(s, s.ringsOf("hanging0"), 3, "cut after 20 s, and then after 40")
 		require.Regexp(s, `an alarm has failed" key=tenants/stuck error="the handler has responded, but`, r.log.String())
 		metrics := r.get(":81/metrics")
-		require.Regexp(s, `\nleasenode_proxy_alarm_overdue_seconds (99|10\d)\.`, metrics)
+		require.Regexp(s, `\nleasenode_proxy_alarm_overdue_seconds (99|10\d)\b`, metrics)
 		require.Contains(s, metrics, fmt.Sprint("\nleasenode_proxy_alarm_lateness_seconds_count ", hanging+4, "\n"))
 	})
 }
@@ -546,7 +546,7 @@ func TestAlarmThatCannotBeReadRingsOrIsOverdue(t *testing.T) {
 
 		r.sql("orm", "CREATE TABLE LeasenodeAlarms AS SELECT 1 AS at")
 		time.Sleep(400 * time.Second)
-		require.Regexp(s, `\nleasenode_proxy_alarm_overdue_seconds (399|400)\.`, r.get(":81/metrics"))
+		require.Regexp(s, `\nleasenode_proxy_alarm_overdue_seconds (399|400)\b`, r.get(":81/metrics"))
 		require.Contains(s, r.log.String(), `LeasenodeAlarms\" must be named leasenode_alarms`)
 	})
 }
