@@ -117,14 +117,12 @@ func TestDocsPerformanceFiguresMatchReports(t *testing.T) {
 		{"** | # |\n| Cores to hold 100,000", "FLEET", "Resources", "10k | etcd-per-key", 4, ""},
 		{"one etcd lease per client | # |", "FLEET", "Resources", "100k | leasenode", 4, ""},
 		{"**#** |\n| Largest fleet", "FLEET", "Resources", "100k | etcd-per-holder", 4, ""},
-		{"or proxies | **#**", "FLEET", largestFleet, "libraries | 10s | 3.333s | 8s | leasenode", 7, ""},
-		{", or **#** |", "FLEET", largestFleet, "proxies | 3.5s | 350ms | 2.8s | leasenode", 7, ""},
-		{"** | #, or", "FLEET", largestFleet, "libraries | 10s | 3.333s | 8s | etcd", 7, ""},
-		{", or # |\n| Cores of the leader", "FLEET", largestFleet, "proxies | 3.5s | 350ms | 2.8s | etcd", 7, ""},
-		{"140 proxies | #, or", "FLEET", fleets, "libraries | leasenode | 560", 6, ""},
-		{", or # | **", "FLEET", fleets, "proxies | leasenode | 140", 6, ""},
-		{"| **#**, or **0.", "FLEET", fleets, "libraries | etcd | 560", 6, ""},
-		{"**, or **#** |\n\n", "FLEET", fleets, "proxies | etcd | 140", 6, ""},
+		{"cores per node | # |", "FLEET", largestFleet, "libraries | 10s | 3.333s | 8s | leasenode", 7, ""},
+		{"**#** |\n| The same for proxies", "FLEET", largestFleet, "libraries | 10s | 3.333s | 8s | etcd", 7, ""},
+		{"for proxies | **#**", "FLEET", largestFleet, "proxies | 3.5s | 350ms | 2.8s | leasenode", 7, ""},
+		{"** | # |\n| Cores of the leader", "FLEET", largestFleet, "proxies | 3.5s | 350ms | 2.8s | etcd", 7, ""},
+		{"100 proxies | # |", "FLEET", fleets, "proxies | leasenode | 100", 6, ""},
+		{"| **#** |\n\n", "FLEET", fleets, "proxies | etcd | 100", 6, ""},
 	})
 }
 
