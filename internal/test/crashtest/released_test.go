@@ -27,8 +27,8 @@ const repository = "../../.."
 
 // The latest release, and the version that its nodes report. Earlier ones are covered by their golden data.
 const (
-	releasedCommit  = "6e94b7f661de60af2a1f3e95bb89b7adc14d3856"
-	releasedVersion = "0.2.0-dev"
+	releasedCommit  = "087b676f7c4bbe0b0f44edf39c82e06a208c4e01"
+	releasedVersion = "0.2.0-dev+087b676f"
 )
 
 // Two binaries from one tree agree on every format, even on one that has changed by accident. So this builds the
@@ -53,7 +53,7 @@ func buildCommit(t *testing.T, commit string) string {
 	archive := filepath.Join(dir, "source.tar")
 	mustRun(t, "git", "-C", repository, "archive", "--output", archive, commit)
 	mustRun(t, "tar", "-x", "-f", archive, "-C", dir)
-	mustRun(t, "go", "build", "-C", dir, "-buildvcs=false", "-o", "bin/", "./cmd/leasenode")
+	mustRun(t, "go", "build", "-C", dir, "-buildvcs=false", "-ldflags=-X main.commit="+commit, "-o", "bin/", "./cmd/leasenode")
 	return filepath.Join(dir, "bin", "leasenode")
 }
 

@@ -15,6 +15,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -197,6 +198,38 @@ func TestGoldenStoreKeepsItsServers(t *testing.T) {
 	})
 }
 
+// prove runs the replica's witness until the test ends. It returns once that has its proof, or has failed.
+func (r *replica) prove() error {
+	result := make(chan error, 1)
+	var witness sync.WaitGroup
+	r.t.Cleanup(witness.Wait)
+	report := func(err error) {
+		select {
+		case result <- err:
+		default:
+		}
+	}
+	witness.Go(func() { report(r.RunWitness(r.t.Context(), 10*time.Second, func() { report(nil) })) })
+	return <-result
+}
+
+// The witness's keys may still have the group, the probe and the answer of the release's last proof.
+func TestGoldenStoreIsProvedAgain(t *testing.T) {
+	forEachGoldenStore(t, func(t *testing.T, u upgraded) {
+		began := time.Now()
+		require.NoError(t, u.startReplica().prove())
+		second := u.startReplica()
+		require.NoError(t, second.prove())
+		require.Less(t, time.Since(began), time.Second, "a replica has waited for one of the release")
+		o := second.start(acme)
+		require.Equal(t, u.Moments[len(u.Moments)-1].Digest, digestOfNotes(o.notes()))
+		o.stop()
+
+		u.network = reaching(u.copyStore(), goldenAddress)
+		require.ErrorIs(t, u.startReplica().prove(), ErrWrongStore)
+	})
+}
+
 func TestWriteGoldenStore(t *testing.T) {
 	testsize.Full(t, "is only run for a release")
 	if *newGolden == "" {
@@ -211,6 +244,8 @@ func TestWriteGoldenStore(t *testing.T) {
 		u.ClusterID, err = readClusterID(t.Context(), u.cluster, "notes")
 		require.NoError(t, err)
 		r := u.startReplica()
+		require.NoError(t, r.prove())
+		require.NoError(t, u.startReplica().prove()) // leaves a probe and an answer in the cluster
 		u.writeHistory(r)
 
 		o := r.start(acme)
