@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"google.golang.org/grpc"
@@ -81,7 +80,7 @@ func (a *authorizer) watch(
 	return err
 }
 
-// staleStreamGrace is how long the connection of a call stream stays open after the stream's JWT has expired.
+// staleStreamGrace is how long the connection of a call stream stays open after the stream's token has become invalid.
 // Meanwhile, new calls on the stream are rejected, which makes the client open another stream with its current
 // token. Closing the connection immediately would also fail the calls in progress.
 const staleStreamGrace = 30 * time.Second
@@ -110,17 +109,14 @@ func (a *authorizer) whileAuthenticated(ctx context.Context, conn *clientConn) (
 	}, nil
 }
 
-// closeIfRevoked closes conn if ctx has ended with a loss of access. After an expired JWT, it first waits for
-// staleStreamGrace, and does nothing if the stream ends in that time.
+// closeIfRevoked closes conn if ctx has ended with a loss of access, unless the stream ends within staleStreamGrace.
 func closeIfRevoked(ctx context.Context, conn *clientConn, released <-chan struct{}) {
-	if errors.Is(context.Cause(ctx), access.ErrStaleToken) {
-		select {
-		case <-released:
-			return
-		case <-time.After(staleStreamGrace):
-		}
+	if !isRevocation(context.Cause(ctx)) {
+		return
 	}
-	if isRevocation(context.Cause(ctx)) {
+	select {
+	case <-released:
+	case <-time.After(staleStreamGrace):
 		_ = conn.Close() // it may already be closed
 	}
 }

@@ -103,10 +103,11 @@ func TestWaitsAreForwarded(t *testing.T) {
 	})
 }
 
-// A revocation cancels a waiting acquire. But if the key was granted just before, the client must learn that.
+// A revocation cancels a waiting acquire. The client may retry with a newer token. But if the key was granted just
+// before, the client must learn that.
 func TestRevocationEndsWaitUnlessGranted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		for granted, want := range map[bool]lease.Code{false: lease.CodeUnauthenticated, true: ""} {
+		for granted, want := range map[bool]lease.Code{false: lease.CodeUnavailable, true: ""} {
 			ctx, n := startWithPolicy(t)
 			n.locked(func() {
 				n.wait = func(ctx context.Context, _ protocol.Poll) (lease.Result, error) {

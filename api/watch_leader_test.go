@@ -140,6 +140,10 @@ rules: [{identities: [worker], permissions: [read], keys: [k]}]`, sha256.Sum256(
 		n.access.Replace(&access.Policy{})
 		synctest.Wait()
 		n.applyEntry(grantChange("k", nil))
+		wantCode(t, errOf(stream.Recv()), wire.Reads, lease.CodeUnavailable) // the client may have a newer token
+
+		stream, err = client.Watch(ctx, &leasepb.WatchRequest{Key: "k"})
+		require.NoError(t, err)
 		wantCode(t, errOf(stream.Recv()), wire.Reads, lease.CodeUnauthenticated)
 	})
 }

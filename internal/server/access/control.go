@@ -43,9 +43,9 @@ func (c *Control) Replace(p *Policy) {
 	c.recheck(func(Credentials) bool { return true })
 }
 
-// ErrStaleToken ends a call whose JWT was valid when the call began. The client should have a newer token by
-// now. So the error is [lease.ErrUnavailable], which makes it retry, instead of "unauthenticated".
-var ErrStaleToken = fmt.Errorf("the token has expired or is no longer trusted; send the current one: %w",
+// ErrStaleToken ends a call whose token was sufficient when the call began. The client may have a newer token by
+// now. So the error is [lease.ErrUnavailable], which makes it retry, and the retry gets any final error.
+var ErrStaleToken = fmt.Errorf("the token has expired or has lost its access; send the current one: %w",
 	lease.ErrUnavailable)
 
 // EndStale ends the calls whose JWT has expired, or whose signing key the issuer has withdrawn. Call it
@@ -65,7 +65,7 @@ func (c *Control) recheck(selected func(Credentials) bool) {
 			continue
 		}
 		if err := p.Check(call.client, call.need); err != nil {
-			if call.client.isJWT() && lease.CodeOf(err) != lease.CodeForbidden {
+			if call.client.Certificate == "" { // a retry on the same connection would have the same certificate
 				err = ErrStaleToken
 			}
 			call.cancel(err)
