@@ -151,6 +151,26 @@ func lockMutants() []Mutant {
 			Test: "TestRunEndsEveryProcess",
 		},
 		{
+			Name: "guard-death-spares-the-group",
+			Rule: "the kernel kills the command's process group when the guard dies",
+			Edits: []Edit{{
+				File: "cmd/leasenode/internal/supervisor/group_linux.go",
+				Old:  "unix.F_SETOWN, -group)",
+				New:  "unix.F_SETOWN, group)",
+			}},
+			Test: "TestKernelEndsTheGroupOfADeadGuard",
+		},
+		{
+			Name: "guard-death-can-be-ignored",
+			Rule: "the kernel kills the command's process group when the guard dies",
+			Edits: []Edit{{
+				File: "cmd/leasenode/internal/supervisor/group_linux.go",
+				Old:  "unix.F_SETSIG, int(unix.SIGKILL))",
+				New:  "unix.F_SETSIG, int(unix.SIGTERM))",
+			}},
+			Test: "TestKernelEndsTheGroupOfADeadGuard",
+		},
+		{
 			Name: "lock-spares-overdue-guard",
 			Rule: "a guard that does not end a fenced command is killed",
 			Edits: []Edit{{

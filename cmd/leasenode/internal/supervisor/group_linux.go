@@ -21,6 +21,29 @@ func commandAttributes() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 }
 
+// groupKiller makes the kernel kill a process group when this process ends, even by SIGKILL. Pdeathsig reaches only
+// one process, and not the current step of a script.
+//
+// It is a pipe that stays open until the exit. When one end closes, the kernel signals the owner of the other, which
+// can be a group. Both ends are armed, because an exit may close either first.
+type groupKiller [2]int
+
+func newGroupKiller() (groupKiller, error) {
+	var k groupKiller
+	err := unix.Pipe2(k[:], unix.O_CLOEXEC)
+	return k, os.NewSyscallError("pipe2", err)
+}
+
+// arm names the group. The kernel remembers the group itself, and so spares a later one with the same ID.
+func (k groupKiller) arm(group int) {
+	for _, end := range k {
+		// These fail only for a group that is gone, or in a sandbox without them, where lock still covers the guard.
+		_, _ = unix.FcntlInt(uintptr(end), unix.F_SETSIG, int(unix.SIGKILL))
+		_, _ = unix.FcntlInt(uintptr(end), unix.F_SETOWN, -group)
+		_, _ = unix.FcntlInt(uintptr(end), unix.F_SETFL, unix.O_ASYNC)
+	}
+}
+
 // orphans returns the IDs of the processes that an exited command has left behind, which this process has adopted.
 // The parameter, the command's process group, is needed only on other platforms.
 func orphans(int) []int { return children() }

@@ -13,6 +13,13 @@ func adoptOrphans() {}
 // commandAttributes gives the command its own process group.
 func commandAttributes() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }
 
+// groupKiller does nothing: only Linux lets a pipe send SIGKILL.
+type groupKiller struct{}
+
+func newGroupKiller() (groupKiller, error) { return groupKiller{}, nil }
+
+func (groupKiller) arm(int) {}
+
 // orphans returns the process group of an exited command, as an argument for kill.
 func orphans(group int) []int { return []int{-group} }
 

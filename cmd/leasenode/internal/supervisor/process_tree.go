@@ -32,11 +32,16 @@ type childStatus struct {
 	status syscall.WaitStatus
 }
 
-func (t *processTree) start(args, env []string) (err error) {
+func (t *processTree) start(args, env []string) error {
+	killer, err := newGroupKiller()
+	if err != nil {
+		return err
+	}
 	t.group, err = startCommand(args, env)
 	if err != nil {
 		return err
 	}
+	killer.arm(t.group)
 	t.state = commandRunning
 	return nil
 }
