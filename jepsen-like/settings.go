@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/leasenode/leasenode/internal/base/address"
+	"github.com/leasenode/leasenode/internal/base/setting"
 	"github.com/leasenode/leasenode/jepsen-like/internal/nemesis"
 	"github.com/leasenode/leasenode/jepsen-like/internal/service"
 )
@@ -106,6 +107,7 @@ func (s *settings) define(flags *pflag.FlagSet) {
 		"time within which every node must serve requests after faults heal, and a workload must start; "+
 			"also how long a partitioned former leader must stay silent")
 	flags.StringVar(&s.checkDir, "check", "", "check the saved run in this directory")
+	flags.VisitAll(func(f *pflag.Flag) { f.Value = setting.Decimal(f.Value) })
 }
 
 // runConfig is the validated configuration of a run.

@@ -23,6 +23,7 @@ func TestUsage(t *testing.T) {
 	for line, wantOutput := range map[string]string{
 		"--nodes 2":                             "--nodes is 2: it must be odd",
 		"--nodes 11":                            "--nodes is 11: it must be 1 to 9",
+		"--nodes 011":                           "--nodes is 11: it must be 1 to 9",
 		"--time 10ms":                           "--time is 10ms",
 		"--time soon":                           "invalid argument",
 		"--faults fire":                         `unknown fault "fire"`,

@@ -47,10 +47,11 @@ func lookupEnv(env []string, name string) (value string, ok bool) {
 	return value, value != ""
 }
 
-// describeFlags adds the environment variables to the help of the flags, and registers shell
-// completion for their values.
+// describeFlags adds the environment variables to the help of the flags, makes their numbers decimal, and registers
+// shell completion for their values.
 func describeFlags(cmd *cobra.Command) {
 	describe := func(f *pflag.Flag) {
+		f.Value = setting.Decimal(f.Value)
 		if fromEnvironment(cmd, f.Name) {
 			f.Usage += " [$" + envName(f.Name) + "]"
 		}

@@ -152,3 +152,21 @@ func TestDamagedValueErrorOmitsThePassword(t *testing.T) {
 	assert.NotContains(t, got.stderr, "s3cret")
 	assert.NotContains(t, got.stderr, "--literal", "no address has quotes")
 }
+
+func TestNumberWithLeadingZerosIsDecimalInEveryFlag(t *testing.T) {
+	flags := 0
+	eachFlag(func(_ *cobra.Command, f *pflag.Flag) {
+		if !strings.Contains(f.Value.Type(), "int") {
+			return
+		}
+		flags++
+		for text, want := range map[string]string{
+			"010": "10", "0000012345": "12345", "09": "9", "000": "0", "0": "0", "100": "100", "0_10": "10", "01_000": "1000", "0x10": "16",
+		} {
+			require.NoError(t, f.Value.Set(text), f.Name)
+			assert.Equal(t, want, f.Value.String(), "--%s %s", f.Name, text)
+		}
+		assert.Error(t, f.Value.Set("0 1"), f.Name)
+	})
+	assert.Greater(t, flags, 25)
+}

@@ -24,3 +24,15 @@ quotas:
 		}
 	}
 }
+
+func TestQuotaWithLeadingZerosIsDecimal(t *testing.T) {
+	p := parse(t, `
+rules: [{identities: [a], permissions: [admin]}]
+quotas:
+  - {identities: [a], requests_per_second: 0100, burst: 0900, waiters: 010, watches: 10, sessions: 01_000}
+`)
+	want := access.IdentityQuota{RequestsPerSecond: 100, Burst: 900, Waiters: 10, Watches: 10, Sessions: 1000}
+	if got := p.IdentityQuota("a"); got != want {
+		t.Errorf("got %+v, want %+v", got, want)
+	}
+}

@@ -10,6 +10,8 @@ import (
 	"strings"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/leasenode/leasenode/internal/base/setting"
 )
 
 // line is a line number in the policy file. [decodeStrict] sets an exported struct field of this
@@ -67,6 +69,9 @@ func decodeNode(n *yaml.Node, v reflect.Value, name string) error {
 		return nil
 	default:
 		// A number. The YAML library would decode 0.5 into an integer as 0, so reject that first.
+		if unpadded := setting.Unpadded(n.Value); unpadded != n.Value && n.Style == 0 {
+			n = &yaml.Node{Kind: n.Kind, Value: unpadded, Line: n.Line}
+		}
 		fraction := n.ShortTag() == "!!float" && !v.CanFloat()
 		if fraction || n.Decode(v.Addr().Interface()) != nil {
 			return line(n.Line).errorf("%s is not a valid %s", name, v.Type())
