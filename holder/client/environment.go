@@ -1,8 +1,10 @@
 package client
 
 import (
+	"cmp"
 	"fmt"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -12,7 +14,8 @@ import (
 )
 
 // DialEnvironment is like [Dial], but takes its settings from the variables that the CLI reads: LEASENODE_ENDPOINTS, which
-// is required, and LEASENODE_CLUSTER_ID, _TLS_CA, _TLS_CERT, _TLS_KEY and _TOKEN_FILE. The options override those.
+// is required, and LEASENODE_CLUSTER_ID, _TLS_CA, _TLS_CERT, _TLS_KEY and _TOKEN_FILE. The options override those,
+// but an empty [WithClusterID] does not.
 //
 // It returns a [*lease.InvalidError] for a variable that is empty, or has a trace of its file, such as quotes or a comment.
 // LEASENODE_LITERAL=true allows such traces.
@@ -36,8 +39,9 @@ func DialEnvironment(options ...Option) (*Client, error) {
 		}
 		*s.value = value
 	}
-	defaults := []Option{WithClusterID(clusterID), WithTLS(files), WithTokenFile(tokenFile)}
-	return Dial([]string{endpoints}, append(defaults, options...)...)
+	defaults := []Option{WithTLS(files), WithTokenFile(tokenFile)}
+	pinUnlessPinned := func(c *conns) { c.pin.state.id = cmp.Or(c.pin.state.id, clusterID) }
+	return Dial([]string{endpoints}, slices.Concat(defaults, options, []Option{pinUnlessPinned})...)
 }
 
 func readVariable(env []string, flag string) (value, problem string) {
