@@ -24,10 +24,10 @@ func (a *app) backupRestoreCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "restore FILE",
 		Short: "Restore a backup into a new cluster",
-		Long: `Restore a backup into a running cluster that has never granted a lease, such as one from
-"leasenode dev". The clients of the backup's cluster do not switch to it: to replace a lost
-cluster, use "leasenode init --restore". To resume an interrupted restore, rerun it with
-the same file and flags.
+		Long: `Restore a backup into a running cluster that has never granted a lease, and is from
+"leasenode dev" or "leasenode init --epoch-floor 0". The clients of the backup's cluster do
+not switch to it: to replace a lost cluster, use "leasenode init --restore". To resume an
+interrupted restore, rerun it with the same file and flags.
 
 All keys are restored as free. Epochs continue above the current time in microseconds, so
 no fencing token is reused, even one granted after the backup. Once --jump has moved

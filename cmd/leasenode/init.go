@@ -26,7 +26,7 @@ type initJSON struct {
 func (a *app) initCommand() *cobra.Command {
 	var epochFloor uint64
 	var backupFile string
-	var restoreEmpty, aboveClock bool
+	var restoreEmpty bool
 	var flags restoreFlags
 	cmd := &cobra.Command{
 		Use:   "init",
@@ -37,9 +37,9 @@ them to run, and then to be healthy. It requires the admin permission and is saf
 with the same flags. If a node belongs to another cluster or is joining one, nothing
 changes.
 
-A script that could run again after a loss of all data needs --above-clock, or it would
-create a second cluster that reuses epochs. That cluster grants leases immediately, so only
-fencing stops the lost one's holders. Use "leasenode member replace" for a lost disk.
+Epochs start above the current time in microseconds, and so above those of an earlier
+cluster. The new cluster grants leases immediately, so only fencing stops an earlier one's
+holders. Use "leasenode member replace" for a lost disk.
 
 Use --restore to replace a lost cluster, after stopping all of its nodes. The new cluster
 grants nothing until the backup is restored and the hold-off has ended, even if init is
@@ -48,16 +48,15 @@ restore --help" for epochs and the hold-off. Without a backup, use --restore-emp
 --hold-off or --no-holders-left, and pass the lost cluster's ID in --cluster-id so that its
 clients continue.
 
-Use --epoch-floor if your resources have seen fencing tokens from another system or
-cluster. The new cluster grants leases immediately, so stop the old holders first.`,
+Use --epoch-floor if your resources have seen higher fencing tokens from another system, or
+if you need small epochs. Nothing verifies that number.`,
 		Example: "  leasenode init --endpoints 10.0.0.1:7201,10.0.0.2:7201,10.0.0.3:7201\n" +
 			"  leasenode init --restore leasenode.backup",
 		Args: noArguments,
 	}
 
-	cmd.Flags().Uint64Var(&epochFloor, "epoch-floor", 0, "start all epochs above this number")
-	cmd.Flags().BoolVar(&aboveClock, "above-clock", false,
-		"start all epochs above the current time in microseconds; accepts any existing cluster")
+	cmd.Flags().Uint64Var(&epochFloor, "epoch-floor", 0, "start all epochs above this number, instead of the clock")
+	cmd.Flags().Bool("above-clock", false, "start all epochs above the current time in microseconds, which is the default")
 	cmd.Flags().StringVar(&backupFile, "restore", "", "create the cluster from this backup file")
 	cmd.Flags().BoolVar(&restoreEmpty, "restore-empty", false, "replace a lost cluster that has no backup")
 	cmd.MarkFlagsMutuallyExclusive("epoch-floor", "above-clock", "restore", "restore-empty")
@@ -72,10 +71,10 @@ cluster. The new cluster grants leases immediately, so stop the old holders firs
 			return a.initAndRestore(ctx, backupFile, options)
 		case flags != restoreFlags{}: // one of them is set
 			return usagef("--jump, --hold-off and --no-holders-left require --restore or --restore-empty")
-		case aboveClock:
-			return a.initCluster(ctx, initAboveClock(options.Now))
+		case cmd.Flags().Changed("epoch-floor"):
+			return a.initCluster(ctx, lease.InitRequest{EpochFloor: epochFloor})
 		}
-		return a.initCluster(ctx, lease.InitRequest{EpochFloor: epochFloor})
+		return a.initCluster(ctx, initAboveClock(options.Now))
 	})
 	return cmd
 }
@@ -83,7 +82,7 @@ cluster. The new cluster grants leases immediately, so stop the old holders firs
 // clockEpoch returns t in microseconds since 1970, which grows faster than any key's epoch.
 func clockEpoch(t time.Time) uint64 { return uint64(max(0, t.UnixMicro())) }
 
-// initAboveClock returns the request of an init that runs unattended. Empty nodes may have lost a cluster of which
+// initAboveClock returns the request of an init without an epoch floor. Empty nodes may have lost a cluster of which
 // nothing else is left, so the new one starts above the clock, as after a restore.
 func initAboveClock(now time.Time) lease.InitRequest {
 	return lease.InitRequest{EpochFloor: clockEpoch(now), AnyExistingFloor: true}

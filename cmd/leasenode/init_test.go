@@ -47,28 +47,47 @@ func decodeSuccess[T any](t *testing.T, got outcome) (result T) {
 	return result
 }
 
-func TestInitAboveClockIsRepeatable(t *testing.T) {
-	t.Parallel()
-	before := uint64(time.Now().UnixMicro())
-	run := emptyNode(t)
-	first := decodeSuccess[initJSON](t, run("init", "--above-clock"))
-	require.False(t, first.Existed)
-	require.GreaterOrEqual(t, first.EpochFloor, before)
-	grant := decodeSuccess[struct{ Epoch json.Number }](t, run("acquire", "k", "--owner", "a"))
+func grantedEpoch(t *testing.T, run func(...string) outcome) uint64 {
+	t.Helper()
+	grant := decodeSuccess[struct{ Epoch json.Number }](t, run("acquire", "k", "--owner", "a", "--ttl", "1h"))
 	epoch, err := grant.Epoch.Int64()
 	require.NoError(t, err)
-	require.EqualValues(t, first.EpochFloor+1, epoch)
-
-	first.Existed = true
-	require.Equal(t, first, decodeSuccess[initJSON](t, run("init", "--above-clock")))
+	return uint64(epoch)
 }
 
-// The script of an installation that began at epoch 1 may get the flag later.
-func TestInitAboveClockAcceptsAnOrdinaryCluster(t *testing.T) {
+// Each cluster replaces the one before, of which nothing is left but a running owner.
+func TestInitRepeatsNoEpochOfALostCluster(t *testing.T) {
 	t.Parallel()
-	run := emptyNode(t)
-	first := decodeSuccess[initJSON](t, run("init"))
-	require.Equal(t, initJSON{ClusterID: first.ClusterID, Existed: true}, decodeSuccess[initJSON](t, run("init", "--above-clock")))
+	var highest uint64
+	for _, line := range []string{"init --epoch-floor 0", "init", "init --above-clock", "init"} {
+		run := emptyNode(t)
+		created := decodeSuccess[initJSON](t, run(strings.Fields(line)...))
+		require.False(t, created.Existed, line)
+		epoch := grantedEpoch(t, run)
+		require.Equal(t, created.EpochFloor+1, epoch, line)
+		require.Greater(t, epoch, highest, line)
+		highest = epoch
+	}
+}
+
+func TestInitChangesNoExistingCluster(t *testing.T) {
+	t.Parallel()
+	for line, floor := range map[string]uint64{"init --epoch-floor 0": 0, "init --epoch-floor 0000012345": 12345, "init": clockEpoch(time.Now())} {
+		run := emptyNode(t)
+		first := decodeSuccess[initJSON](t, run(strings.Fields(line)...))
+		if line == "init" {
+			require.GreaterOrEqual(t, first.EpochFloor, floor)
+		} else {
+			require.Equal(t, floor, first.EpochFloor, line)
+		}
+
+		first.Existed = true
+		for _, retry := range []string{line, "init", "init --above-clock"} {
+			require.Equal(t, first, decodeSuccess[initJSON](t, run(strings.Fields(retry)...)), "%s after %s", retry, line)
+		}
+		require.Equal(t, exitFailed, run("init", "--epoch-floor", "7").code, line)
+		require.Equal(t, first.EpochFloor+1, grantedEpoch(t, run), line)
+	}
 }
 
 func TestInitWithTheIDOfALostClusterSuggestsARestore(t *testing.T) {

@@ -72,8 +72,8 @@ func TestMessageForUnknownKey(t *testing.T) {
 // initializedCluster is a cluster that exists already.
 type initializedCluster struct{ fakeCluster }
 
-func (initializedCluster) Init(_ context.Context, req lease.InitRequest) (lease.InitResult, error) {
-	return lease.InitResult{ClusterID: "c1", Existed: true, EpochFloor: req.EpochFloor}, nil
+func (initializedCluster) Init(context.Context, lease.InitRequest) (lease.InitResult, error) {
+	return lease.InitResult{ClusterID: "c1", Existed: true}, nil
 }
 
 func TestInitClaimsNoFloorForAClusterThatMayBeRestored(t *testing.T) {

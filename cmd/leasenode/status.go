@@ -187,7 +187,7 @@ func leaderText(v view) string {
 		return "none yet: all initial members must connect before init; " + bootstrapText(v.Status)
 	case awaitsInit(v.Status):
 		return `none yet: the nodes have no data; if this is a new cluster, run "leasenode init"; ` +
-			`if it replaces a lost one, that would reuse epochs, so restore it instead (see "leasenode init --help")`
+			`if it replaces a lost one, whose holders may still run, restore it instead (see "leasenode init --help")`
 	case v.hasLeader(): // and that leader is healthy
 		return v.Leader
 	case v.leader().Problem != "":

@@ -225,7 +225,7 @@ func TestStatusDuringBootstrap(t *testing.T) {
 
 	// All nodes have met.
 	got = printed(beforeInit("n1"), beforeInit("n2"))
-	assert.Contains(t, got, "if it replaces a lost one, that would reuse epochs")
+	assert.Contains(t, got, "if it replaces a lost one, whose holders may still run, restore it instead")
 	if !strings.Contains(got, `run "leasenode init"`) {
 		t.Errorf("status does not suggest init:\n%s", got)
 	}

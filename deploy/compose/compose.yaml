@@ -69,7 +69,7 @@ services:
     image: leasenode
     pull_policy: never
     networks: [cluster]
-    command: [init, --above-clock, --timeout=2m]
+    command: [init, --timeout=2m]
     environment: *endpoints
     healthcheck: {disable: true}
     depends_on: [n1, n2, n3]

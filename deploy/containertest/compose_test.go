@@ -80,7 +80,7 @@ func TestComposeTLS(t *testing.T) {
 	allNodes := strings.Join(c.Endpoints(), ",")
 	firstNode := c.Endpoints()[0]
 
-	require.Contains(t, demo.services["init"].Command, "--above-clock", "it runs again after a loss of the volumes")
+	require.NotContains(t, strings.Join(demo.services["init"].Command, " "), "--epoch-floor", "it runs again after a loss of the volumes")
 	for range 2 { // it also runs at every "docker compose up"
 		require.NoError(t, demo.runAs("init", allNodes, demo.services["init"].Command...))
 	}

@@ -111,7 +111,7 @@ func newNetwork(t *testing.T) *network {
 func (n *network) startCluster(ip string) {
 	n.sh(`leasenode serve --id n1 --data-dir %[1]s --api-addr %[1]s:7201 --peer-addr %[1]s:7101 \
 		--cluster n1=%[1]s:7101 --allow-unauthenticated >%[1]s.log 2>&1 &
-		timeout 60 sh -c 'until leasenode init --endpoints %[1]s:7201; do sleep 0.1; done'`, ip)
+		timeout 60 sh -c 'until leasenode init --epoch-floor 0 --endpoints %[1]s:7201; do sleep 0.1; done'`, ip)
 }
 
 // sh runs a script on the neighbor, and returns its output.

@@ -2,7 +2,7 @@ package mutants
 
 // recoveries are mutants of the commands that create a cluster in place of another.
 func recoveries() []Mutant {
-	const aboveClock = "an automatic init does not repeat the epochs of a lost cluster"
+	const aboveClock = "an init does not repeat the epochs of a lost cluster"
 	return []Mutant{
 		{
 			Name: "setup-job-starts-at-one",
@@ -25,6 +25,17 @@ func recoveries() []Mutant {
 			}},
 			Package: "./cmd/leasenode",
 			Test:    "TestKubernetesSetupStartsAboveTheClock",
+		},
+		{
+			Name: "plain-init-starts-at-one",
+			Rule: aboveClock,
+			Edits: []Edit{{
+				File: "cmd/leasenode/init.go",
+				Old:  `case cmd.Flags().Changed("epoch-floor"):`,
+				New:  `case !cmd.Flags().Changed("above-clock"):`,
+			}},
+			Package: "./cmd/leasenode",
+			Test:    "TestInitRepeatsNoEpochOfALostCluster",
 		},
 	}
 }
