@@ -5,6 +5,7 @@
 // renewal can still resume it. After a loss or a release, the fence is permanent.
 
 import { Acquirer, type HoldOptions, type WaitForOptions } from './acquirer.js';
+import { isCancellation } from './cancellation.js';
 import {
   checkAttributes,
   checkKey,
@@ -20,16 +21,16 @@ import {
   FencedError,
   HeldError,
   InvalidError,
+  LeaseError,
   LostError,
   RolledBackError,
   UnavailableError,
   isUnserved,
-  type LeaseError,
 } from './errors.js';
 import type { Grant, GrantHost } from './grant.js';
 import { randomHex } from './hex.js';
 import type { Lease } from './lease.js';
-import { Limit, settled } from './limit.js';
+import { Limit, settled, sleep } from './limit.js';
 import { Nesting } from './nesting.js';
 import { builtin, nodeProcess } from './node.js';
 import { Releaser } from './releaser.js';
@@ -80,6 +81,9 @@ export interface RunOptions extends WaitForOptions {
    * Run the work again after a fence, once it has returned: at the same epoch if a renewal resumes
    * the lease, and otherwise after another wait for the key. The result or error of the fenced work
    * is discarded. It cannot be combined with `atLeastMs`.
+   *
+   * The holder's shutdown is then the normal end of `run`, which resolves to undefined unless the
+   * work returns a result, or throws an error of its own.
    */
   reacquire?: boolean;
 }
@@ -223,52 +227,89 @@ export class Holder {
    *
    * A RolledBackError, which means that the cluster has lost acknowledged state, does not end the
    * wait for the key. It continues until an operator has restored a backup into a new cluster.
+   *
+   * With `reacquire`, it resolves to undefined if `shutdown` or `close` ends the wait or cancels
+   * the work, or came before the call. Without it, the cancellation is an error.
    */
-  async run<T>(key: string, work: Work<T>, options: RunOptions = {}): Promise<T> {
+  run<T>(key: string, work: Work<T>, options?: RunOptions & { reacquire?: false }): Promise<T>;
+  run<T>(key: string, work: Work<T>, options: RunOptions): Promise<T | undefined>;
+  async run<T>(key: string, work: Work<T>, options: RunOptions = {}): Promise<T | undefined> {
     checkWork(work);
     checkNames(options, [...waitOptions, 'reacquire']);
-    const { reacquire = false, ...wait } = options;
-    if (reacquire && wait.atLeastMs) {
+    if (options.reacquire && options.atLeastMs) {
       throw new InvalidError(
         'atLeastMs',
         'is set together with reacquire, which would repeat the job',
         'omitted',
       );
     }
+    return this.#run(key, work, options, { endsQuietly: Boolean(options.reacquire) });
+  }
+
+  /** Implements `run`. With `endsQuietly`, being canceled by the holder's end is not an error. */
+  async #run<T>(
+    key: string,
+    work: Work<T>,
+    { reacquire = false, ...wait }: RunOptions,
+    { endsQuietly }: { endsQuietly: boolean },
+  ): Promise<T | undefined> {
     const retriedErrors = [LostError, RolledBackError];
+    const stopping = this.#cancelWork.signal;
     // limit.signal is aborted by the caller's signal, or by a shutdown.
-    const limit = new Limit(Infinity, options.signal, this.#cancelWork.signal);
+    const limit = new Limit(Infinity, wait.signal, stopping);
+    let waiting = true;
     try {
       for (;;) {
         const lease = await this.#acquirer.waitFor(key, wait, retriedErrors);
-        // #running lets a shutdown wait for the work, and #nesting detects work that waits for its
-        // own key. `hold` runs the work and releases the lease. It returns a FencedError instead of
-        // throwing it, so that a fence is distinct from an error that the work throws.
-        const outcome = await this.#running.run(lease, () =>
-          this.#nesting.run(lease, () =>
-            hold(lease, work, {
-              stop: limit.signal,
-              resume: reacquire,
-              onHardDeadline: this.#onHardDeadline,
-            }),
-          ),
-        );
+        waiting = false;
+        const outcome = await this.#hold(lease, work, { stop: limit.signal, resume: reacquire });
         if (!(outcome instanceof FencedError)) {
           return outcome.value;
         }
-        if (!reacquire || limit.signal.aborted) {
+        // An election discards a fenced term, unless `close` has fenced it: then the FencedError
+        // may carry an error with which the work has reacted to the shutdown.
+        const discarded = reacquire && outcome.fenceCause !== 'closed';
+        if (!discarded || (wait.signal?.aborted && !stopping.aborted)) {
           throw outcome;
         }
+        waiting = true;
       }
+    } catch (error) {
+      // A canceled wait throws whatever describes its last attempt.
+      const canceled = waiting
+        ? error instanceof LeaseError && !(error instanceof InvalidError)
+        : isCancellation(error, [stopping.reason, limit.signal.reason]);
+      if (!endsQuietly || !stopping.aborted || !canceled) {
+        throw error;
+      }
+      await sleep(0); // a caller that loops must not starve the work that is still stopping
+      return undefined;
     } finally {
       limit.end();
     }
   }
 
   /**
+   * Runs the work and releases the lease. It returns a FencedError instead of throwing it, so that
+   * a fence is distinct from an error that the work throws.
+   */
+  #hold<T>(
+    lease: Grant,
+    work: Work<T>,
+    options: { stop: AbortSignal; resume: boolean },
+  ): Promise<{ value: T } | FencedError> {
+    // #running lets a shutdown wait for the work, and #nesting detects work that waits for its key.
+    return this.#running.run(lease, () =>
+      this.#nesting.run(lease, () =>
+        hold(lease, work, { ...options, onHardDeadline: this.#onHardDeadline }),
+      ),
+    );
+  }
+
+  /**
    * Wraps a job that every host schedules, so that one host runs it per round. The returned
-   * function passes its arguments on, and resolves to undefined if the key is held. Otherwise it
-   * behaves like {@link run}.
+   * function passes its arguments on, and resolves to undefined if the key is held, or if the
+   * holder's shutdown prevents or cancels the job. Otherwise it behaves like {@link run}.
    *
    *     const job = holder.scheduled('jobs/report', sendReport, { atLeastMs: 60_000 });
    *     cron.schedule('0 * * * *', job);
@@ -289,7 +330,7 @@ export class Holder {
         return work(signal, lease, ...args);
       };
       try {
-        return await this.run(key, job, options);
+        return await this.#run(key, job, options, { endsQuietly: true });
       } catch (error) {
         if (error instanceof HeldError && !started) {
           return undefined; // another host has this round

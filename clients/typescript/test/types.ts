@@ -1,6 +1,6 @@
 // Type-level tests. This file is compiled, but not run.
 
-import { Client, HeldError, Holder, LeaseError, type Lease } from 'leasenode';
+import { Client, HeldError, Holder, LeaseError, type Lease, type RunOptions } from 'leasenode';
 
 const client = new Client(['https://127.0.0.1:7201'], { token: async () => 'secret' });
 
@@ -20,6 +20,16 @@ export async function correct(signal: AbortSignal): Promise<bigint> {
     held.aborted ? 0n : lease.epoch,
   );
   return result;
+}
+
+export async function election(holder: Holder, options: RunOptions): Promise<unknown[]> {
+  const once: number = await holder.run('k', () => 1, { reacquire: false, waitMs: 0 });
+  const led: number | undefined = await holder.run('k', () => 1, { reacquire: true });
+  // @ts-expect-error: a standby has no result
+  const standby: number = await holder.run('k', () => 1, { reacquire: true });
+  // @ts-expect-error: these options may have reacquire
+  const either: number = await holder.run('k', () => 1, options);
+  return [once, led, standby, either];
 }
 
 export function wrong(): void {
