@@ -181,16 +181,13 @@ export interface WatchEvent {
 /**
  * One message of a watch. Even an idle watch receives one at least every 5 seconds.
  *
- * With the option `sync`, a watch first sends a "listing" of the current records, which can take
- * several messages. Events follow it.
+ * With the option `sync`, a watch first sends a "listing" of the held keys, which can take several
+ * messages, from `reset` to `synced`. Events follow it.
  */
 export interface WatchMessage {
   /** A listing begins: discard all previously received state. */
   reset: boolean;
-  /**
-   * Part of the listing. A key that changes meanwhile is listed again, and its last record counts.
-   * A record with epoch 0n means that the key no longer exists.
-   */
+  /** The held keys, each once, in the message that has `synced`. Empty in all others. */
   records: WatchRecord[];
   /** The listing is complete. */
   synced: boolean;
@@ -208,7 +205,7 @@ export interface WatchOptions {
   prefix?: string;
   /** Includes renewal events. */
   renewals?: boolean;
-  /** Starts with a listing of the current state, and lists again if events were missed. */
+  /** Starts with a listing of the held keys, and lists again if events were missed. */
   sync?: boolean;
   /** Resumes after this position. */
   after?: string;

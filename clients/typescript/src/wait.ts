@@ -101,6 +101,8 @@ export class Wait {
   #failures = 0;
   /** A quota was exceeded for which waiting does not help. */
   #overQuota = false;
+  /** The cluster has denied access. The wait ends with this, once its open polls have ended. */
+  #denial: LeaseError | undefined;
   /** The latest response that the key is held. */
   #lastHeldError: HeldError | undefined;
   /** The latest error that was retried. */
@@ -156,7 +158,8 @@ export class Wait {
 
   /** For how much longer polls may be sent. */
   get #pollingLeftMs(): number {
-    return this.#overQuota ? 0 : this.#request.began + this.#options.waitMs - realTime.now();
+    const stopped = this.#overQuota || this.#denial;
+    return stopped ? 0 : this.#request.began + this.#options.waitMs - realTime.now();
   }
 
   #scheduleNextPoll(ms: number): void {
@@ -264,6 +267,9 @@ export class Wait {
       // Stop polling, but do not fail yet, because an open poll may still be granted.
       this.#overQuota = true;
       this.#failures++;
+    } else if (this.#lastHeldError && ['UNAUTHENTICATED', 'FORBIDDEN'].includes(error.reason)) {
+      // Giving up on an open poll would make the outcome unknown, and so hide the reason.
+      this.#denial = error;
     } else if (this.#isRetryable(error, poll)) {
       this.#noteRetryable(error, poll);
     } else {
@@ -350,7 +356,9 @@ export class Wait {
     }
     const certainlyHeld =
       this.#lastHeldError && this.#failures === 0 && !this.#request.mayBeGranted;
-    if (certainlyHeld) {
+    if (this.#denial) {
+      this.#giveUp(this.#denial);
+    } else if (certainlyHeld) {
       this.#settle?.reject(this.#lastHeldError);
     } else {
       this.#settle?.resolve('inconclusive');

@@ -1,10 +1,11 @@
 // Implements Client.watch, which reads server-sent events from one node at a time. Messages carry a
 // "position", from which the watch resumes after it reconnects. A "listing" is the current state of
-// all watched keys, and begins with a message that has `reset` set.
+// the held keys, and begins with a message that has `reset` set.
 
 import { Fields, failure, queryOf, watchMessage } from './convert.js';
 import { LeaseError, UnavailableError } from './errors.js';
 import { Limit, onAbort, sleep, unlessAborted } from './limit.js';
+import { Listing } from './listing.js';
 import { realTime } from './realtime.js';
 import { requestedDelay } from './retry.js';
 import type { Transport } from './transport.js';
@@ -31,7 +32,7 @@ export async function* watch(
   options: WatchOptions,
 ): AsyncGenerator<WatchMessage, void> {
   const { key, prefix, renewals, sync, signal } = options;
-  const path = `/v1/watch${queryOf({ key, prefix, renewals, sync })}`;
+  const path = `/v1/watch${queryOf({ key, prefix, renewals, sync, held_only: sync })}`;
   let position = options.after ?? '';
   for (let paid = false; !signal?.aborted; paid = true) {
     const node = transport.endpoints.current;
@@ -100,6 +101,7 @@ async function* messages(transport: Transport, c: Connection): AsyncGenerator<Wa
 
     reader = body.getReader();
     const events = new EventParser();
+    const listing = new Listing();
     for (;;) {
       const reading = withIdleTimeout(transport, c, reader.read());
       const { done, value } = await withProbe(transport, c.node, reading);
@@ -112,7 +114,9 @@ async function* messages(transport: Transport, c: Connection): AsyncGenerator<Wa
         if (event.type === 'failure') {
           throw failure(data.object('error'));
         }
-        yield watchMessage(data);
+        const message = watchMessage(data);
+        listing.collect(message);
+        yield message;
       }
     }
   } finally {
