@@ -19,9 +19,9 @@ export function endpointURL(endpoint: string, scheme: string): string | undefine
   return isValid ? url.replace(/\/+$/, '') : undefined;
 }
 
-/** Checks what `URL` does not: it accepts quotes in a name, and reads 10.0.1 as 10.0.0.1. */
+/** Checks what `URL` does not: it accepts quotes in a name, and reads 10.0.1 and 010 as IPv4. */
 function isHost(host: string): boolean {
-  if (/^\d*\.[\d.]*$/.test(host)) {
+  if (/^\d*\.[\d.]*$|(^|\.)(\d+|0x[\da-f]*)\.?$/i.test(host) && !host.startsWith('[')) {
     return /^((0|[1-9]\d*)\.){3}(0|[1-9]\d*)$/.test(host);
   }
   return host.startsWith('[') || /^[\w-]+(\.[\w-]+)*\.?$/.test(host);

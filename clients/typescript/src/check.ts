@@ -59,10 +59,10 @@ export function checkOwner(owner: unknown): string {
   return text;
 }
 
-export function checkClusterId(id: unknown): string {
+export function checkClusterId(id: unknown, field = 'clusterId'): string {
   if (typeof id !== 'string' || !/^[\w-]{1,64}$/.test(id)) {
     throw new InvalidError(
-      'clusterId',
+      field,
       `is ${show(id)}`,
       '1 to 64 letters, digits, "_" or "-", as shown by "leasenode status"',
     );

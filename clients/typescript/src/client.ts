@@ -89,7 +89,7 @@ export class Client {
 
   /**
    * Does not wait for a connection. Without endpoints, it is configured by the environment: see
-   * {@link ClientOptions.endpoints}.
+   * {@link ClientOptions.endpoints}. LEASENODE_CLUSTER_ID also applies with endpoints.
    */
   constructor(options?: ClientOptions);
   constructor(endpoints: readonly string[] | undefined, options?: Omit<ClientOptions, 'endpoints'>);

@@ -3,9 +3,10 @@ import { checkClusterId, checkNames } from './check.js';
 import { systemClock, type Clock } from './clock.js';
 import { Connections, type Fetch } from './connections.js';
 import { fileToken, tlsContext, type TLSOptions } from './credentials.js';
+import { clusterIdVariable, endpointsVariable, timeoutVariable, variable } from './environment.js';
 import { InvalidError, type RolledBackError, type WrongClusterError } from './errors.js';
 import { Identity } from './identity.js';
-import { builtin, nodeProcess } from './node.js';
+import { builtin } from './node.js';
 import { Transport } from './transport.js';
 import { Warnings } from './warnings.js';
 
@@ -13,9 +14,9 @@ import { Warnings } from './warnings.js';
 export interface ClientOptions {
   /**
    * The nodes' client addresses in any order, as URLs or `host:port`. Without them, the client
-   * reads LEASENODE_ENDPOINTS, and takes its other defaults from LEASENODE_CLUSTER_ID,
-   * LEASENODE_TIMEOUT, LEASENODE_TOKEN_FILE, LEASENODE_TLS_CA, LEASENODE_TLS_CERT and
-   * LEASENODE_TLS_KEY.
+   * reads LEASENODE_ENDPOINTS, and takes its other defaults from LEASENODE_TIMEOUT,
+   * LEASENODE_TOKEN_FILE, LEASENODE_TLS_CA, LEASENODE_TLS_CERT and LEASENODE_TLS_KEY. As in the
+   * CLI, an empty or damaged variable is an error.
    */
   endpoints?: readonly string[] | undefined;
   /**
@@ -24,7 +25,8 @@ export interface ClientOptions {
    */
   fixedEndpoints?: boolean | undefined;
   /**
-   * The cluster to use, as shown by `leasenode status`. By default, the first one that responds.
+   * The cluster to use, as shown by `leasenode status`. Default: LEASENODE_CLUSTER_ID, even with
+   * `endpoints`, and without that the first cluster that responds.
    */
   clusterId?: string | undefined;
   /**
@@ -55,7 +57,7 @@ export interface ClientOptions {
   clock?: Clock;
 }
 
-/** Returns the options, completed from the environment if they have no endpoints. */
+/** Returns the options, completed from the environment. It reads no variable that they replace. */
 export function withEnvironment(options: ClientOptions): ClientOptions {
   checkNames(options, [
     'endpoints',
@@ -70,44 +72,29 @@ export function withEnvironment(options: ClientOptions): ClientOptions {
     'fetch',
     'clock',
   ]);
+  const clusterId = options.clusterId ?? clusterIdVariable();
   if (options.endpoints !== undefined) {
-    return options;
+    return { ...options, clusterId };
   }
-
-  const env = (name: string): string | undefined => nodeProcess().env?.[name] || undefined;
-  const endpoints = env('LEASENODE_ENDPOINTS');
-  const tls = {
-    caFile: env('LEASENODE_TLS_CA'),
-    certFile: env('LEASENODE_TLS_CERT'),
-    keyFile: env('LEASENODE_TLS_KEY'),
-  };
   return {
     ...options,
-    endpoints: endpoints === undefined ? undefined : [endpoints],
-    clusterId: options.clusterId ?? env('LEASENODE_CLUSTER_ID'),
-    timeoutMs: options.timeoutMs ?? parseTimeout(env('LEASENODE_TIMEOUT')),
+    endpoints: endpointsVariable(),
+    clusterId,
+    timeoutMs: options.timeoutMs ?? timeoutVariable(),
     tokenFile:
-      options.tokenFile ?? (options.token === undefined ? env('LEASENODE_TOKEN_FILE') : undefined),
-    tls: options.tls ?? (Object.values(tls).some(Boolean) ? tls : undefined),
+      options.tokenFile ??
+      (options.token === undefined ? variable('LEASENODE_TOKEN_FILE') : undefined),
+    tls: options.tls ?? tlsVariables(),
   };
 }
 
-/** Converts a duration such as "1m30s" to milliseconds. */
-function parseTimeout(text: string | undefined): number | undefined {
-  if (text === undefined) {
-    return undefined;
-  }
-  const [, h = 0, m = 0, s = 0, ms = 0] =
-    /^(?:([\d.]+)h)?(?:([\d.]+)m)?(?:([\d.]+)s)?(?:([\d.]+)ms)?$/.exec(text) ?? [];
-  const total = ((Number(h) * 60 + Number(m)) * 60 + Number(s)) * 1000 + Number(ms);
-  if (!(total > 0)) {
-    throw new InvalidError(
-      'LEASENODE_TIMEOUT',
-      `is ${JSON.stringify(text)}`,
-      'a positive duration such as 500ms or 1m30s',
-    );
-  }
-  return total;
+function tlsVariables(): TLSOptions | undefined {
+  const tls = {
+    caFile: variable('LEASENODE_TLS_CA'),
+    certFile: variable('LEASENODE_TLS_CERT'),
+    keyFile: variable('LEASENODE_TLS_KEY'),
+  };
+  return Object.values(tls).some(Boolean) ? tls : undefined;
 }
 
 /** Validates the options, loads the credentials and returns a transport that uses them. */
@@ -130,6 +117,7 @@ export function newTransport(options: ClientOptions): Transport {
   return new Transport(endpointURLs(options), {
     identity: new Identity(clusterId === undefined ? '' : checkClusterId(clusterId)),
     fixedEndpoints: options.fixedEndpoints ?? (options.fetch !== undefined || !builtin('node:os')),
+    access: [options.fetch, token, tokenFile, tls?.caFile, tls?.certFile, tls?.keyFile],
     onClusterError,
     warnings,
     clock: options.clock ?? systemClock(),

@@ -19,7 +19,7 @@ import { PollSlots } from './pollslot.js';
 import { realTime } from './realtime.js';
 import { HedgePolicy, pollHedgeMs } from './retry.js';
 import { UnexpectedResponseError, describe, noResponseError } from './unanswered.js';
-import { Upkeep } from './upkeep.js';
+import { Upkeep, type UpkeepOptions } from './upkeep.js';
 import type { Warnings } from './warnings.js';
 
 /** An HTTP API request and the decoder of its response. */
@@ -35,6 +35,8 @@ export interface Request<T> {
   lingers?: boolean;
   /** It has its own connections, and gets tokens first. */
   renewal?: boolean;
+  /** It does not keep the process alive. */
+  background?: boolean;
   /** Bypasses the pooled connections, which may be dead. */
   fresh?: boolean;
   /** The attempt has taken a token, which also pays for a new connection if one is due. */
@@ -61,8 +63,7 @@ export interface Request<T> {
  */
 type ConnectionKind = 'pooled' | 'requested' | 'redialed';
 
-interface TransportOptions extends GuardOptions {
-  fixedEndpoints: boolean;
+interface TransportOptions extends GuardOptions, UpkeepOptions {
   clock: Clock;
   connections: Connections;
   token: () => string | Promise<string>;
@@ -137,7 +138,7 @@ export class Transport {
   async send<T>(node: string, request: Request<T>, signal: AbortSignal): Promise<T> {
     try {
       if (this.#guard.rollback) {
-        await this.#requireRestoredCluster(node, signal);
+        await this.#requireRestoredCluster(node, signal, request.background);
       }
       const headers: Record<string, string> = request.body
         ? { 'content-type': 'application/json' }
@@ -166,9 +167,9 @@ export class Transport {
     return !isAbortReason || error === this.#guard.rollback;
   }
 
-  /** Reads the addresses of the members, by ID. */
+  /** Reads the addresses of the members, by ID, without keeping the process alive. */
   members(node: string, signal: AbortSignal): Promise<Map<string, string>> {
-    return this.send(node, { ...statusRequest, read: members }, signal);
+    return this.send(node, { ...statusRequest, background: true, read: members }, signal);
   }
 
   /** Has a node authenticate a pooled connection, and reports whether it has responded. */
@@ -231,8 +232,12 @@ export class Transport {
    * To find out, it sends a status request with the old cluster ID. A restored cluster rejects that
    * ID, which makes the guard adopt the new ID and clear `rollback`.
    */
-  async #requireRestoredCluster(node: string, signal: AbortSignal): Promise<void> {
-    await this.#exchange(node, statusRequest, {}, signal)
+  async #requireRestoredCluster(
+    node: string,
+    signal: AbortSignal,
+    background = false,
+  ): Promise<void> {
+    await this.#exchange(node, { ...statusRequest, background }, {}, signal)
       .then(({ response }) => unlessAborted(response.text(), signal))
       .catch(() => {}); // only the effect on the guard matters
     const error = this.#guard.rollback;
@@ -273,6 +278,7 @@ export class Transport {
     const fetching = this.connections.fetch(node + request.path, init, {
       fresh,
       renewal: request.renewal,
+      background: request.background,
     });
     const response = await unlessAborted(fetching, signal);
 

@@ -2,7 +2,9 @@ import type { Budget } from './budget.js';
 import type { Connections } from './connections.js';
 import type { Endpoints } from './endpoints.js';
 import { isUnserved } from './errors.js';
-import { Limit, configureTimer } from './limit.js';
+import type { Identity } from './identity.js';
+import { idleClients, type IdleClient, type Survey } from './idle.js';
+import { configureTimer, timeoutSignal } from './limit.js';
 import { realTime } from './realtime.js';
 
 /** For the member list, and for connections, which must not become idle. */
@@ -18,20 +20,31 @@ interface Sender {
   readonly budget: Budget;
   readonly connections: Connections;
   readonly endpoints: Endpoints;
+  readonly identity: Identity;
   members(node: string, signal: AbortSignal): Promise<Map<string, string>>;
   ping(node: string, pool: { renewal: boolean }): Promise<boolean>;
 }
 
+export interface UpkeepOptions {
+  fixedEndpoints: boolean;
+  /** See {@link IdleClient.access}. */
+  access: readonly unknown[];
+}
+
 /**
  * Upkeep prepares for a failure in the background: it learns the members, and stays connected to
- * them. Except for the first member list, its requests use only the budget's spare tokens.
+ * them. Except for the first member list, its passes use only the budget's spare tokens.
  *
  * A client has no close method, so only its use schedules a pass, and a pass never schedules
- * another. A client that has finished therefore makes one last pass, and then has no timer.
+ * another. A client that has finished therefore makes one last pass, and then has no timer. It
+ * may only be idle, so from then on `idleClients` keeps its member list current.
  */
-export class Upkeep {
+export class Upkeep implements IdleClient {
   /** Set once the client holds, waits or watches. */
   stayConnected = false;
+  surveyFailedAt = 0;
+  readonly access: readonly unknown[];
+  readonly endpointsName: string;
   readonly #transport: Sender;
   readonly #discovers: boolean;
   /** When to refresh the member list. It is undefined before the first attempt. */
@@ -43,10 +56,29 @@ export class Upkeep {
   /** Whether a holder has had a lease since the last pass. */
   #holds = false;
 
-  constructor(transport: Sender, { fixedEndpoints }: { fixedEndpoints: boolean }) {
+  constructor(transport: Sender, { fixedEndpoints, access }: UpkeepOptions) {
     this.#transport = transport;
     this.#discovers = !fixedEndpoints;
+    this.access = access;
+    this.endpointsName = transport.endpoints.configured.toSorted().join();
     this.#schedulePass(() => firstPassMs);
+    if (this.#discovers) {
+      idleClients.add(this);
+    }
+  }
+
+  get clusterId(): string {
+    return this.#transport.identity.id;
+  }
+
+  get needsSurvey(): boolean {
+    // If lookups overlapped while DNS is down, the process could never exit.
+    const isIdle = !this.#passScheduled && this.#transport.connections.backgroundLookups === 0;
+    return isIdle && this.#discoveryIsDue;
+  }
+
+  get #discoveryIsDue(): boolean {
+    return realTime.now() >= (this.#discoverAt ?? -Infinity);
   }
 
   /** Notes that the application has caused a request, or received a message. */
@@ -85,7 +117,7 @@ export class Upkeep {
 
   #pass(): void {
     const { budget, connections, endpoints } = this.#transport;
-    if (this.#discovers && realTime.now() >= (this.#discoverAt ?? -Infinity)) {
+    if (this.#discovers && this.#discoveryIsDue) {
       const paid = budget.takeSpare(1);
       if (paid) {
         void this.#discover(endpoints.current);
@@ -103,23 +135,68 @@ export class Upkeep {
   }
 
   async #discover(node: string): Promise<void> {
-    const { endpoints } = this.#transport;
     this.#discoverAt = realTime.now() + refreshMs;
-    const limit = new Limit(discoveryTimeoutMs);
+    this.#apply(await this.#askForMembers([node]));
+  }
+
+  /** Asks one node after another for the members. No call shows an idle client which ones work. */
+  survey(): Promise<Survey> {
+    const { byPreference, known } = this.#transport.endpoints;
+    return this.#askForMembers([...new Set([...byPreference, ...known])]);
+  }
+
+  /** Takes the outcome of a survey, which may be that of another client. */
+  learn(survey: Survey): void {
+    // A client in use has fresher evidence of its own.
+    if (!this.#passScheduled) {
+      this.#discoverAt = realTime.now() + refreshMs;
+      this.#apply(survey);
+    }
+  }
+
+  async #askForMembers(nodes: readonly string[]): Promise<Survey> {
+    const survey: Survey = { failed: [] };
+    for (const node of nodes) {
+      try {
+        survey.found = { addresses: await this.#members(node), source: node };
+        break;
+      } catch (error) {
+        if (!isUnserved(error)) {
+          break;
+        }
+        survey.failed.push(node);
+      }
+    }
+    this.surveyFailedAt = survey.found ? 0 : realTime.now();
+    return survey;
+  }
+
+  /** Repeats the request if its rejection has moved the client to a restored cluster. */
+  async #members(node: string): Promise<Map<string, string>> {
+    const { clusterId } = this;
+    const ask = () => this.#transport.members(node, timeoutSignal(discoveryTimeoutMs));
     try {
-      const addresses = await this.#transport.members(node, limit.signal);
-      endpoints.setMembers(addresses, node);
-      if ([...addresses.values()].includes('')) {
+      return await ask();
+    } catch (error) {
+      if (clusterId === '' || clusterId === this.clusterId) {
+        throw error;
+      }
+      return ask();
+    }
+  }
+
+  #apply({ failed, found }: Survey): void {
+    const { endpoints } = this.#transport;
+    for (const node of failed) {
+      this.#servingNode = ''; // so that the next success makes a refresh due
+      endpoints.failed(node);
+    }
+    if (found) {
+      endpoints.setMembers(found.addresses, found.source);
+      if ([...found.addresses.values()].includes('')) {
         this.#discoverAt = realTime.now() + this.#discoveryIntervalMs;
         this.#discoveryIntervalMs = Math.min(refreshMs, 2 * this.#discoveryIntervalMs);
       }
-    } catch (error) {
-      if (isUnserved(error)) {
-        this.#servingNode = ''; // so that the next success makes a refresh due
-        endpoints.failed(node);
-      }
-    } finally {
-      limit.end();
     }
   }
 

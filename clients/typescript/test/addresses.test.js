@@ -12,8 +12,9 @@ test('lists of endpoints mean the same as in the other clients', () => {
   for (const row of JSON.parse(readFileSync(table, 'utf8')).cases) {
     const { name, list, typescript: urls = row.urls } = row;
     process.env.LEASENODE_ENDPOINTS = list;
-    for (const options of [withEnvironment({}), { endpoints: list.split(',') }]) {
-      const parse = () => newTransport({ ...options, fetch: assert.fail }).endpoints.configured;
+    for (const options of [{}, { endpoints: list.split(',') }]) {
+      const parse = () =>
+        newTransport(withEnvironment({ ...options, fetch: assert.fail })).endpoints.configured;
       if (urls.length > 0) {
         assert.deepEqual(parse(), urls, name);
       } else {

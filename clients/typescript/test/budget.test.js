@@ -426,20 +426,18 @@ const uses = {
 };
 
 for (const [name, use] of Object.entries(uses)) {
-  test(`client that has ${name} stops sending requests`, async (t) => {
+  test(`client that has ${name} only refreshes its member list`, async (t) => {
     const nodes = new Nodes(t);
     const { run } = simulate(t);
     const client = newClient();
     await run(use(client).then(() => sleep(20_000)));
     const before = nodes.sent.length;
     await run(sleep(70_000));
-    assert.deepEqual(nodes.sent.slice(before), []);
-
-    await run(client.get('k').then(() => sleep(5000)));
-    assert.ok(
-      nodes.sent.slice(before).some(({ path }) => path === '/v1/status'),
-      'it resumes',
+    assert.deepEqual(
+      nodes.sent.slice(before).map(({ path }) => path),
+      ['/v1/status', '/v1/status'],
     );
+    await run(client.get('k').then(() => sleep(5000))); // leaves no pass to the next test
   });
 }
 

@@ -5,7 +5,7 @@
 // `cluster.command` runs the CLI, and `eventually` polls until its function returns a truthy value.
 
 import assert from 'node:assert/strict';
-import { execFile } from 'node:child_process';
+import { execFile, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
 import test, { after, before } from 'node:test';
@@ -616,6 +616,70 @@ test('node-cron recipe of the README runs a job on one host', async () => {
     ),
   );
   assert.equal(hosts.filter(({ stdout }) => /^sent$/m.test(stdout)).length, 1);
+});
+
+test('election of the README exits with 0 at SIGTERM, as a standby and as the leader', async (t) => {
+  const [, recipe] = /```js\n(\/\/ On every replica.*?)```/s.exec(
+    readFileSync(new URL('../README.md', import.meta.url), 'utf8'),
+  );
+  const program = `${recipe}
+    import { setTimeout as sleep } from 'node:timers/promises';
+    async function dispatchNextJob(epoch, signal) {
+      console.log('leading');
+      await sleep(3_600_000, undefined, { signal });
+    }`;
+  const start = () => {
+    const child = spawn(process.execPath, ['--input-type=module', '-e', program], {
+      cwd: new URL('..', import.meta.url),
+      env: { LEASENODE_ENDPOINTS: cluster.nodes.map(({ api }) => api).join() },
+      stdio: ['ignore', 'pipe', 'inherit'],
+    });
+    t.after(() => child.kill('SIGKILL'));
+    return child;
+  };
+  const client = cluster.client({ timeoutMs: testTimeoutMs });
+  const leader = start();
+  await once(leader.stdout, 'data');
+  const standby = start();
+  await eventually('the standby waits', async () => (await client.waiters('dispatcher')).total > 0);
+  for (const child of [standby, leader]) {
+    child.kill('SIGTERM');
+    assert.deepEqual(await once(child, 'exit'), [0, null]);
+  }
+  assert.equal((await client.get('dispatcher')).remainingMs, 0);
+});
+
+test('watch lists only held keys, and reports the events of all', async () => {
+  const client = cluster.client({ timeoutMs: testTimeoutMs });
+  const acquire = (key, owner, ttl) => client.acquire({ key: `listed/${key}`, owner, ttlMs: ttl });
+  const release = ({ key, owner, epoch }) => client.release({ key, owner, epoch });
+  await acquire('1', 'crashed', 100);
+  const alive = await acquire('10', 'alive', longTtlMs);
+  await release(await acquire('2', 'finished', longTtlMs));
+  await awaitFree('listed/1');
+
+  const owners = async (selection) => {
+    const found = [];
+    for await (const { records, synced } of client.watch({ ...selection, sync: true })) {
+      found.push(...records.map(({ owner }) => owner));
+      if (synced) break;
+    }
+    return found;
+  };
+  assert.deepEqual(await owners({ prefix: 'listed/' }), ['alive']);
+  assert.deepEqual(await owners({ key: 'listed/10' }), ['alive']);
+  assert.deepEqual(await owners({ key: 'listed/1' }), []);
+
+  const seen = [];
+  for await (const { synced, events } of client.watch({ prefix: 'listed/', sync: true })) {
+    if (synced) {
+      await acquire('2', 'next', longTtlMs);
+      await release(alive);
+    }
+    seen.push(...events.map(({ event, record }) => `${event} ${record.owner}`));
+    if (seen.includes('released alive')) break;
+  }
+  assert.deepEqual(seen.slice(-2), ['acquired next', 'released alive']);
 });
 
 test('work keeps the process alive, and a forgotten lease does not', async () => {

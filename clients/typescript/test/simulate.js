@@ -2,6 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { Client } from 'leasenode';
+import { idleClients } from '../dist/cjs/idle.js';
 import { pools } from '../dist/cjs/pool.js';
 import { realTime } from '../dist/cjs/realtime.js';
 
@@ -36,6 +37,7 @@ export function simulate(t, respond, { nodes = ['a', 'b', 'c'], ...options } = {
     delete performance.now;
   });
   pools.clear(); // their times are from another clock
+  idleClients.clear();
   seedRandom(t);
   const attempts = [];
   const warnings = [];
