@@ -79,7 +79,9 @@ class HungWorkTest(Case):
                 await asyncio.Event().wait()  # hangs until it is canceled
             return lease.epoch
 
-        self.assertEqual(asyncio.run(self.holder.run_async(self.key, work, reacquire=True)), 2)
+        # This process has threads, so the second call comes one margin after the first has ended.
+        holder = leasenode.Holder(self.client, ttl=TTL, margin=0.1, renewal="manual")
+        self.assertEqual(asyncio.run(holder.run_async(self.key, work, reacquire=True)), 2)
 
     def test_hard_deadline_is_halfway_through_the_margin_even_after_an_eviction(self):
         with self.fails("FENCED"), self.holder.lock(self.key) as lease:

@@ -1,7 +1,7 @@
 """Requests that carry many leases: how to split them, parse their results, and release leases.
 
 A Grant is the local state of one lease. Its keep_until comes from the at_least option, which keeps
-a key taken for a minimum time.
+a key taken for a minimum time, or from a block that may have left a step running.
 """
 
 import asyncio

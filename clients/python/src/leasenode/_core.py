@@ -22,7 +22,7 @@ from ._abandoned import AbandonedAcquires
 from ._acquirer import Acquirer
 from ._claim import Claim
 from ._cleanups import Cleanups
-from ._clock import now
+from ._clock import MAX_SLEEP, now
 from ._errors import ClosedError, LeaseError
 from ._grant import EXPIRED, RELEASED, Grant
 from ._nesting import Nesting
@@ -190,6 +190,9 @@ class Core:
         # Holder.run(reacquire=True) calls acquire again after its work was fenced. The claim then
         # still has its old lease, which a renewal may resume at the same epoch.
         if claim.grant:
+            # The previous run of the work may have left a step running.
+            while (left := claim.grant.keep_until - now()) > 0:
+                await asyncio.sleep(min(MAX_SLEEP, left))
             resumed = await renewer.resumed(claim.grant)
             if resumed:
                 return claim.grant

@@ -1,4 +1,4 @@
-"""Decides whether the leases that remain at the program's exit can be released."""
+"""Decides whether anything could still use a lease after an exit or an interruption."""
 
 import sys
 import traceback
@@ -7,18 +7,22 @@ from ._host import is_patched, spawn, thread_id
 from ._log import Log
 
 
-def work_may_be_running() -> bool:
-    """Reports whether a thread, a child process or a greenlet may still be using a lease."""
-    has_threads = _has_other_threads()
+def work_may_be_running(finished_thread: int = 0) -> bool:
+    """Reports whether a thread, a child process or a greenlet may still be using a lease.
+
+    finished_thread has run a block that has ended. A garbage collection can end it on any thread.
+    """
+    has_threads = _has_other_threads(finished_thread)
     has_children = _has_children()
     return has_threads or has_children or is_patched()
 
 
-def _has_other_threads() -> bool:
-    """Reports whether any thread exists apart from the caller's and this package's."""
+def _has_other_threads(finished_thread: int) -> bool:
+    """Reports whether any thread exists apart from that one, the caller's and this package's."""
     # The threading module does not know all threads, so look at their stacks.
     frames = sys._current_frames()
     del frames[thread_id()]
+    frames.pop(finished_thread, None)
     own_modules = (Log.__module__, spawn.__module__)  # where our threads begin
     for frame in frames.values():
         outermost, _ = list(traceback.walk_stack(frame))[-1]

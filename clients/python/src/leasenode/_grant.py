@@ -73,7 +73,8 @@ class RenewalOrder:
 class Grant(Renewable):
     """The state behind a Lease.
 
-    Any thread may use .deadline, fence() and end(). Only the client's loop changes the rest.
+    Any thread may use .deadline, fence(), keep_for() and end(). Only the client's loop changes the
+    rest.
     """
 
     def __init__(
@@ -97,7 +98,7 @@ class Grant(Renewable):
         self._endings: list[Grant] = []  # see report_end_to
 
         # The at_least option keeps others from acquiring the key for that many seconds, even if the
-        # lease is released sooner. This is when those seconds end.
+        # lease is released sooner. This is when those seconds end. keep_for can make it later.
         self.keep_until = now() + at_least * CLOCK_DRIFT
         # Every release leaves the key taken for this many seconds, in which its work must stop.
         self.min_keep = 0.0
@@ -145,6 +146,10 @@ class Grant(Renewable):
         self.session = None
         self.renewal_order.note_detachment()
         self.require_renewal(at)
+
+    def keep_for(self, seconds: float) -> None:
+        """Keeps any other work from getting the key for that long, even after a release."""
+        self.keep_until = max(self.keep_until, now() + seconds * CLOCK_DRIFT)
 
     def report_end_to(self, endings: list["Grant"]) -> None:
         """Makes end() append the lease to endings.

@@ -103,6 +103,9 @@ class Holder:
         By default it waits without limit, or not at all if at_least is set. If the lease was fenced
         during the block, leaving it raises FencedError. An async block is cancelled by a fence, or
         by shutdown, which raises ClosedError. A failed release is logged.
+
+        A block that is interrupted, as by a cancellation, a timeout or an exit, may leave a step
+        running in another thread. If the process has any, the key stays taken for the margin.
         """
         return Lock(self._options(key, wait=wait, at_least=at_least, ttl=ttl), lambda: self._core)
 
@@ -187,8 +190,9 @@ class Holder:
         """Calls work as in a lock block, and returns its result.
 
         With reacquire, work that was fenced is called again, whatever it returned or raised: at the
-        same epoch if the lease survived, otherwise after waiting for the key. Raises ClosedError if
-        the holder shuts down while it waits.
+        same epoch if the lease survived, otherwise after waiting for the key. If it may have left a step
+        running in another thread, the next call comes no sooner than one margin later. Raises
+        ClosedError if the holder shuts down while it waits.
         """
         require(
             not (reacquire and at_least),

@@ -11,6 +11,7 @@ background thread, and runtime.call runs a function there. A `with` statement ta
 grant.fence() returns None while the lease is held, and otherwise the error that says why it is not.
 """
 
+import _thread
 import asyncio
 import contextlib
 import math
@@ -24,23 +25,28 @@ from typing import Any, Self
 from ._claim import Claim
 from ._clock import MAX_SLEEP, now
 from ._core import Core
-from ._errors import ClosedError, require
+from ._errors import ClosedError, FencedError, require
+from ._exit import work_may_be_running
 from ._grant import EXPIRED, RELEASED, Grant
 from ._run import Run
+from ._steps import is_in_use
 
 
 class Lease:
     """A granted key. By default, it is renewed in the background until it is released or lost.
 
     A lease that misses its deadline is held again, at the same epoch, if a later renewal succeeds.
-    In `with` or `async with`, it behaves like a block of Holder.lock. It is safe for concurrent
-    use.
+    In `with` or `async with`, it behaves like a block of Holder.lock. It stays fenced once its
+    block or work has ended. It is safe for concurrent use.
     """
 
     def __init__(self, core: Core, claim: Claim, grant: Grant) -> None:
         self._core = core
         self._claim = claim
         self._grant = grant
+        # With reacquire, the grant can outlive a run of the work. Each run has a Lease of its own.
+        self._run_has_ended = False
+        self._checking_threads: set[int] = set()  # those that have asked whether it is held
 
     def __repr__(self) -> str:
         return f"Lease(key={self.key!r}, epoch={self.epoch}, held={self.held})"
@@ -62,7 +68,7 @@ class Lease:
     @property
     def held(self) -> bool:
         """Whether this process is the owner now. It reads the clock, so a pause cannot fool it."""
-        return self._grant.fence() is None
+        return self._fence() is None
 
     @property
     def remaining(self) -> float:
@@ -71,7 +77,7 @@ class Lease:
 
     def check(self) -> None:
         """Raises FencedError unless the lease is held. Call it before each exclusive action."""
-        if fence := self._grant.fence():
+        if fence := self._fence():
             raise fence
 
     def wait(self, timeout: float = math.inf) -> bool:
@@ -108,13 +114,13 @@ class Lease:
         release continues in the background. It sends nothing in a forked child, or after the client
         is closed.
         """
-        self._grant.end(RELEASED, "it was released")
+        self._end()
         with contextlib.suppress(ClosedError):
             self._core.runtime.call(lambda: self._core.release(self._grant))
 
     async def release_async(self) -> None:
         """See release."""
-        self._grant.end(RELEASED, "it was released")
+        self._end()
         with contextlib.suppress(ClosedError):
             await self._core.runtime.call_async(lambda: self._core.release(self._grant))
 
@@ -136,8 +142,25 @@ class Lease:
     async def __aexit__(self, *error: Any) -> None:
         await self._block_async.__aexit__(*error)
 
-    def _check_renewable(self) -> None:
+    def _fence(self) -> FencedError | None:
+        # This comes first, so that a block that ends now knows of every check that has passed.
+        self._checking_threads.add(_thread.get_ident())
         fence = self._grant.fence()
+        if self._run_has_ended and not fence:
+            detail = f"{self.key!r} is not held at epoch {self.epoch}: its work has ended"
+            return FencedError(RELEASED, detail)
+        return fence
+
+    def _end(self) -> None:
+        """Fences the lease for its release."""
+        self._grant.end(RELEASED, "it was released")
+        # A finally clause also runs after an interruption, when the work has not stopped.
+        others = self._checking_threads - {_thread.get_ident()}
+        if sys.exception() is not None and is_in_use(self, others):
+            self._grant.keep_for(self._claim.options.timing.margin)
+
+    def _check_renewable(self) -> None:
+        fence = self._fence()
         # A missed deadline is the only fence that a renewal can undo.
         if fence and fence.fence_reason != EXPIRED:
             raise fence
@@ -162,8 +185,11 @@ class Caller:
     def __init__(self, core: Core, claim: Claim) -> None:
         self._core = core
         self.claim = claim
+        thread = _thread.get_ident()
 
         def finish_claim(_: object) -> None:
+            if claim.grant and not sys.is_finalizing() and work_may_be_running(thread):
+                claim.grant.keep_for(claim.options.timing.margin)
             core.runtime.submit(lambda: core.finish(claim))
 
         # An exception from a signal handler can skip even the finally clause that calls finish().

@@ -10,16 +10,20 @@ A check at the end is not enough, because a lease can miss its deadline and then
 In this module, a "fence" is such a FencedError. The code runs on the application's threads.
 """
 
+import _thread
 import asyncio
 import contextlib
+import sys
 from collections.abc import AsyncIterator, Iterator
 from functools import partial
 from types import FrameType
 from typing import TYPE_CHECKING
 
 from ._errors import ClosedError, FencedError
+from ._exit import work_may_be_running
 from ._grant import RELEASED
 from ._hard_deadline import HardDeadline
+from ._steps import is_in_use, is_interruption
 
 if TYPE_CHECKING:
     from ._lease import Lease
@@ -38,6 +42,9 @@ class Run:
         # It is set at a fence or a shutdown. A lease that resumes gets a new signal, so this one
         # still shows what has happened during the run.
         self._stop_signal = self._grant.stop
+        self._thread = _thread.get_ident()
+        self._task = asyncio.current_task() if asyncio._get_running_loop() else None
+        self._cancellations_before_run = self._cancellations()
 
     def interruption(self) -> FencedError | None:
         """Returns the fence that interrupted the run, even if the lease has since resumed."""
@@ -62,8 +69,32 @@ class Run:
         self._raise_if_interrupted()
         self._lease.check()  # unlike the line above, this also raises for a released lease
         with self._nesting.scope(self._grant, frame), self._hard_deadline():
-            yield
+            try:
+                yield
+            except BaseException as error:
+                self._end(error)
+                raise
+            self._end(None)
         self._raise_if_interrupted()
+
+    def _end(self, error: BaseException | None) -> None:
+        """Lets no further step begin, and gives one that may be running a margin to end."""
+        self._lease._run_has_ended = True
+        if not sys.is_finalizing() and self._may_have_left_step(error):
+            self._grant.keep_for(self._lease._claim.options.timing.margin)
+
+    def _may_have_left_step(self, error: BaseException | None) -> bool:
+        was_cancelled = self._cancellations() > self._cancellations_before_run  # even if caught
+        if was_cancelled or is_interruption(error):
+            return work_may_be_running(self._thread)
+        # The block has ended by itself, so only the threads that have checked its lease count.
+        others = self._lease._checking_threads - {self._thread}
+        if error is not None and others:  # as from asyncio.gather, which does not wait for the rest
+            return work_may_be_running(self._thread)
+        return is_in_use(self._lease, others)
+
+    def _cancellations(self) -> int:
+        return self._task.cancelling() if self._task else 0
 
     def _hard_deadline(self) -> contextlib.AbstractContextManager[None]:
         """Calls the user's on_hard_deadline if the block keeps running too long after a fence."""
