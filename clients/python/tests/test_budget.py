@@ -26,7 +26,9 @@ from leasenode._watch import Reader
 from support import VirtualTime
 
 Sent = namedtuple("Sent", "node path key dialed")
-MESSAGE = b'data: {"reset":false,"records":[],"synced":true,"events":[],"position":"1"}\n\n'
+MESSAGE = (
+    b'data: {"reset":false,"records":[],"synced":true,"now_ms":0,"events":[],"position":"1"}\n\n'
+)
 
 
 def lease(fields):

@@ -1,4 +1,6 @@
 import asyncio
+import contextlib
+import json
 import math
 import os
 import pathlib
@@ -222,6 +224,57 @@ def one_message(exchange):
 
 
 class WatchTest(Case):
+    def test_listings_have_only_held_keys(self):
+        def forget_position(exchange):
+            del exchange.headers["Last-Event-ID"]  # so the node lists again
+            one_message(exchange)
+
+        def listing(messages):
+            keys = []
+            for message in messages:
+                keys += [record.key.removeprefix(self.key) for record in message.records]
+                if message.synced:
+                    return keys
+
+        self.rival.acquire(self.key + "/finished").release()
+        leasenode.Holder(self.direct, ttl=TTL).run(self.key, id)
+        alive = self.rival.acquire(self.key + "/alive")
+        self.proxy.intercept = forget_position
+        with contextlib.closing(iter(self.client.watch(prefix=self.key))) as messages:
+            self.assertEqual(listing(messages), ["/alive"])
+            alive.release()
+            while keys := listing(messages):
+                self.assertEqual(keys, ["/alive"])
+
+        # A watch of one free key lists nothing, and still has its events.
+        with contextlib.closing(iter(self.direct.watch(key=self.key))) as messages:
+            self.assertEqual(listing(messages), [])
+            self.rival.run(self.key, id)
+            events = (event.event for message in messages for event in message.events)
+            self.assertEqual([next(events), next(events)], ["acquired", "released"])
+
+    def test_lease_that_ends_during_a_listing_is_not_listed(self):
+        def record(key, until, session=0):
+            fields = {"key": key, "lease_until_ms": until, "session": session, "epoch": 1}
+            return fields | {"owner": "o", "forgotten_at_epoch": 0, "evicted": 0, "attributes": {}}
+
+        def send_pages(exchange):
+            exchange.begin(200, {})
+            for number, records in enumerate(pages):
+                page = {"reset": number < 2, "synced": number == 2, "now_ms": 10 * number}
+                page |= {"records": records, "events": [], "position": ""}
+                exchange.wfile.write(f"data: {json.dumps(page)}\n\n".encode())
+
+        pages = (
+            [record("before the reset", 99)],
+            [record("released", 99), record("expired", 15), record("attached", 5, session=7)],
+            [record("released", 12), record("held", 99)],
+        )
+        self.proxy.intercept = send_pages
+        with contextlib.closing(iter(self.client.watch())) as messages:
+            keys = [record.key for _ in pages for record in next(messages).records]
+        self.assertEqual(keys, ["attached", "held"])
+
     def test_resumes_after_its_position(self):
         self.proxy.intercept = one_message
         lease = self.rival.acquire(self.key)

@@ -4,7 +4,6 @@ A Client holds only settings. Each process that uses it gets its own Transport, 
 connections, and its own Runtime, a background thread whose event loop sends the requests.
 """
 
-import os
 import re
 import weakref
 from collections.abc import Callable, Sequence
@@ -21,23 +20,11 @@ from ._records import Record
 from ._request import Request
 from ._retry import Endpoints
 from ._runtime import Runtime
+from ._settings import setting, timeout_setting
 from ._transport import Transport
 from ._watch import Watch
 
 DEFAULT_TIMEOUT = 10.0
-DURATION_PART = r"(\d+(?:\.\d+)?)(ms|s|m|h)"  # a number and its unit
-SECONDS_PER_UNIT = {"ms": 0.001, "s": 1, "m": 60, "h": 3600}
-
-
-def setting(name: str) -> str:
-    return os.environ.get(f"LEASENODE_{name}", "")
-
-
-def parse_timeout(text: str) -> float:
-    valid = re.fullmatch(f"({DURATION_PART})+", text)
-    require(valid, "LEASENODE_TIMEOUT", "a duration such as 500ms or 1m30s")
-    parts = re.findall(DURATION_PART, text)
-    return sum(float(number) * SECONDS_PER_UNIT[unit] for number, unit in parts)
 
 
 class Client:
@@ -45,12 +32,16 @@ class Client:
 
     It connects on first use in each process. endpoints are the nodes' --api-addr, as URLs or
     host:port. Without them, the client reads LEASENODE_ENDPOINTS, and takes omitted arguments from
-    LEASENODE_CLUSTER_ID, _TIMEOUT, _TLS_CA, _TLS_CERT, _TLS_KEY and _TOKEN_FILE. It also uses the
-    addresses that members advertise, unless fixed_endpoints is set.
+    LEASENODE_TIMEOUT, _TLS_CA, _TLS_CERT, _TLS_KEY and _TOKEN_FILE. It also uses the addresses that
+    members advertise, unless fixed_endpoints is set.
 
-    cluster_id pins a cluster; the default is the first that responds. timeout limits each call,
-    including its retries, by default to 10 s. The PEM files are reloaded when they change; ssl
-    replaces them. A token function is called before each attempt, on a thread of its own.
+    cluster_id pins a cluster. The default is LEASENODE_CLUSTER_ID, even if endpoints are given, or
+    else the first cluster that responds. timeout limits each call, including its retries, by
+    default to 10 s. The PEM files are reloaded when they change; ssl replaces them. A token
+    function is called before each attempt, on a thread of its own.
+
+    It raises INVALID if a variable that it reads is empty, or has a trace of its file, such as
+    quotes or a comment. LEASENODE_LITERAL=true allows such traces.
     """
 
     def __init__(
@@ -68,9 +59,8 @@ class Client:
     ) -> None:
         if endpoints is None:
             endpoints = setting("ENDPOINTS")
-            cluster_id = cluster_id or setting("CLUSTER_ID")
-            if timeout is None and setting("TIMEOUT"):
-                timeout = parse_timeout(setting("TIMEOUT"))
+            if timeout is None:
+                timeout = timeout_setting()
             if not ssl:
                 ca_file = ca_file or setting("TLS_CA")
                 cert_file = cert_file or setting("TLS_CERT")
@@ -78,8 +68,10 @@ class Client:
             if not token and setting("TOKEN_FILE"):
                 token = token_file(setting("TOKEN_FILE"))
 
+        id_field = "cluster_id" if cluster_id else "LEASENODE_CLUSTER_ID"
+        cluster_id = cluster_id or setting("CLUSTER_ID")
         valid_id = re.fullmatch(r"[\w-]{0,64}", cluster_id, re.ASCII)
-        require(valid_id, "cluster_id", 'the ID in "leasenode status"')
+        require(valid_id, id_field, 'the ID in "leasenode status"')
         if timeout is None:
             timeout = DEFAULT_TIMEOUT
         require(timeout > 0, "timeout", "positive")
@@ -109,6 +101,8 @@ class Client:
     def watch(self, *, key: str = "", prefix: str = "", renewals: bool = False) -> Watch:
         """Lists a key, or the keys with a prefix, and then follows their changes.
 
+        A listing has only the keys that are held. The events are those of all keys.
+
         It survives node failures, after which recent events can repeat. If events were missed, it
         lists again. Errors that retrying cannot fix, such as FORBIDDEN, are raised by the loop.
         """
@@ -120,6 +114,7 @@ class Client:
             require(valid, "prefix", f"a string of at most {MAX_KEY_BYTES} bytes of UTF-8")
         query = {"key": key} if key else {"prefix": prefix}
         query["sync"] = "true"
+        query["held_only"] = "true"  # no event would remove the last owner of a free key
         query["renewals"] = str(renewals).lower()
         return Watch(lambda: self._transport, query)
 

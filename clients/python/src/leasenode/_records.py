@@ -61,12 +61,13 @@ class Event:
 class WatchMessage:
     """One message of a watch.
 
-    It has events, or part of a "listing" of the current records. A heartbeat has neither.
+    It has events, or part of a "listing" of the keys that are held. A heartbeat has neither.
     """
 
     reset: bool
     """A listing begins: discard all previously received state."""
     records: list[Record]
+    """The keys that are held, each once, in the message that has synced. Empty in all others."""
     synced: bool
     """The listing is complete."""
     events: list[Event]

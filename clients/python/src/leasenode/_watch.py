@@ -12,7 +12,7 @@ import json
 from collections.abc import AsyncGenerator, Callable, Generator
 
 from ._errors import UNSERVED, ClosedError, LeaseError, parse_error
-from ._records import JSON, Event, WatchMessage, parse_record
+from ._records import JSON, Event, Record, WatchMessage, parse_record
 from ._request import Request
 from ._retry import requested_delay
 from ._transport import MAX_RESPONSE_BYTES, Stream, Transport
@@ -57,6 +57,7 @@ class Reader:
         self._request = Request("watch", query=query)
         self._messages: asyncio.Queue[WatchMessage | LeaseError] = asyncio.Queue(1)
         self._resuming = False  # it has paid for a connection that has had no message yet
+        self._listing: dict[str, JSON] = {}  # the latest record of each key, until it is complete
 
     async def next(self) -> WatchMessage:
         message = await self._messages.get()
@@ -142,7 +143,9 @@ class Reader:
             raise parse_error(data["error"])
         if data["reset"]:
             self._request.headers.clear()
-        records = [parse_record(record, data["now_ms"]) for record in data["records"]]
+            self._listing.clear()
+        self._listing.update((record["key"], record) for record in data["records"])
+        records = self._take_listing(data["now_ms"]) if data["synced"] else []
         events = [
             Event(e["event"], parse_record(e["record"], data["now_ms"]), int(e["index"]))
             for e in data["events"]
@@ -150,3 +153,12 @@ class Reader:
         if data["position"]:
             self._request.headers["Last-Event-ID"] = data["position"]
         return WatchMessage(data["reset"], records, data["synced"], events)
+
+    def _take_listing(self, now_ms: int) -> list[Record]:
+        """Returns the listed keys that are still held.
+
+        A node omits free keys, but a lease can end between two pages. No event follows for it.
+        """
+        listing, self._listing = self._listing, {}
+        records = (parse_record(record, now_ms) for record in listing.values())
+        return [record for record in records if record.session or record.remaining]
