@@ -75,6 +75,19 @@ class WaitTest(VirtualTime):
         for (_, end), (start, _) in itertools.pairwise(polls):
             self.assertLess(start, end)
 
+    def test_denial_is_not_hidden_by_an_open_poll(self):
+        """The third poll is denied while the second is open. That one then ends without a grant."""
+        numbers = itertools.count(1)
+
+        async def respond(_, length):
+            if next(numbers) >= 3:
+                return LeaseError("UNAUTHENTICATED", "")
+            return await asyncio.sleep(length, LeaseError("LEASE_HELD", ""))
+
+        with self.assertRaisesRegex(LeaseError, "^UNAUTHENTICATED"):
+            self.simulate(respond, waits=1)
+        self.assertEqual(next(numbers), 4)
+
     def test_all_waits_leave_a_silent_node(self):
         """Node a hangs. Each poll that succeeds elsewhere earns the tokens for more."""
         self.simulate(lambda url, _: asyncio.sleep(3600 if url == "a" else 0.01))

@@ -34,6 +34,7 @@ SELF_WAIT_WARNING = 10.0
 
 # A wait continues after these errors. UNSERVED has those that mean that no node served the request.
 RETRIED = UNSERVED | {"RESTORING", "ROLLED_BACK", "EXHAUSTED"}
+DENIED = frozenset({"UNAUTHENTICATED", "FORBIDDEN"})
 
 
 def ends_wait(error: LeaseError) -> bool:
@@ -67,6 +68,7 @@ class Wait:
         self._budget = PollBudget(transport.budget, first_is_free=not request.cause)
         self._slot = PollSlot(transport.slots)
         self._overdue_at: dict[str, float] = {}  # by endpoint, since the latest LEASE_HELD
+        self._denial: LeaseError | None = None  # ends the wait, once its open polls have ended
 
     async def run(self, *, began: float, end: float) -> Response | None:
         """Polls until the deadline `end`, and returns the grant or None.
@@ -78,8 +80,11 @@ class Wait:
             while True:
                 on_time = [poll for poll in self._polls.values() if not poll.overdue]
                 time_left = end - now()
-                can_poll_again = time_left >= MIN_POLL
+                can_poll_again = time_left >= MIN_POLL and not self._denial
                 if not can_poll_again and not on_time:
+                    if self._denial:
+                        self._assume_open_polls_granted()
+                        raise self._request.final_error(self._denial)
                     return None  # overdue polls are not worth waiting for
 
                 wake_at = min((poll.overdue_at for poll in on_time), default=math.inf)
@@ -194,6 +199,9 @@ class Wait:
             self._slot.on_held()
             self._warn_of_self_wait(error)
             self._schedule.on_held(open_polls=len(self._polls))
+        elif error.reason in DENIED:
+            # Giving up on an open poll would make the outcome unknown, and so hide the reason.
+            self._denial = error
         elif ends_wait(error):
             self._assume_open_polls_granted()
             raise self._request.final_error(error)
