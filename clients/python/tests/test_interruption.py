@@ -81,6 +81,27 @@ until_timeout(key + "/error", 0.01, TimeoutError)
 holder.run(key + "/normal", id)
 """
 
+# A signal often comes twice, as from a terminal and a wrapper. Round number "target" raises the
+# second KeyboardInterrupt after that many calls, until a round ends before its target.
+TWO_INTERRUPTIONS = """
+import itertools
+def interrupt(frame, event, function):
+    if event in ("call", "c_return") and next(calls) == target:
+        raise KeyboardInterrupt
+start_step()
+for target in itertools.count():
+    calls = itertools.count()
+    try:
+        with holder.lock(f"{key}/{target}") as lease:
+            print(lease.key)
+            sys.setprofile(interrupt)
+            raise KeyboardInterrupt
+    except KeyboardInterrupt:
+        sys.setprofile(None)
+    if next(calls) < target:
+        break
+"""
+
 # The work for the README's programs. Each step goes on after it has been told to stop.
 LEAD = """
 def lead(lease):
@@ -349,12 +370,14 @@ class InterruptionTest(Case):
         with self.fails("LEASE_HELD"):
             self.holder.acquire(self.key)
 
-    def test_block_that_is_never_left_keeps_the_key(self):
-        """A second interruption can skip all of the code that ends a block."""
-        options = self.holder._options(self.key, wait=0, at_least=0, ttl=None)
-        claim = leasenode._claim.Claim(options, scoped=True)
-        leasenode._lease.Caller(self.holder._core, claim).acquire()
-        self.assert_kept(self.key)
+    def test_second_interruption_anywhere_keeps_the_key(self):
+        command = [sys.executable, "-c", PRELUDE + TWO_INTERRUPTIONS, URL, self.key]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        keys = done.stdout.split()
+        self.assertGreater(len(keys), 10)
+        for key in keys:  # the exit may have come before a release, which leaves more than a margin
+            self.assertGreater(self.direct.get(key).remaining, MARGIN / 2, key)
 
     def test_interruption_does_not_shorten_at_least(self):
         with self.assertRaises(SystemExit), self.holder.lock(self.key, at_least=10 * TTL):

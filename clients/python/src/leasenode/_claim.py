@@ -44,6 +44,7 @@ class Claim:
     scoped: bool  # the lease belongs to a block or function, which shutdown waits for
     grant: Grant | None = None
     delivered: bool = False  # the application has seen the grant
+    block_thread: int = 0  # the thread of the block or work, until that has handled its own end
     task: asyncio.Task[Grant] | None = None  # the acquire, while it runs
     finalizer: object = None  # a weak reference that finishes the claim if its caller vanishes
 

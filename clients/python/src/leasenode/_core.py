@@ -24,6 +24,7 @@ from ._claim import Claim
 from ._cleanups import Cleanups
 from ._clock import MAX_SLEEP, now
 from ._errors import ClosedError, LeaseError
+from ._exit import work_may_be_running
 from ._grant import EXPIRED, RELEASED, Grant
 from ._nesting import Nesting
 from ._records import JSON, Record
@@ -253,6 +254,9 @@ class Core:
             return None
         if claim.delivered:
             self._warn_of_unnoticed_expiry(grant)
+        # A second interruption can skip the code with which a block handles the first.
+        if claim.block_thread and work_may_be_running(claim.block_thread):
+            grant.keep_for(claim.options.timing.margin)
 
         releasing = self._start_release([grant])
         if not claim.delivered:

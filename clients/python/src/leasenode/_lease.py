@@ -26,7 +26,6 @@ from ._claim import Claim
 from ._clock import MAX_SLEEP, now
 from ._core import Core
 from ._errors import ClosedError, FencedError, require
-from ._exit import work_may_be_running
 from ._grant import EXPIRED, RELEASED, Grant
 from ._run import Run
 from ._steps import is_in_use
@@ -185,11 +184,8 @@ class Caller:
     def __init__(self, core: Core, claim: Claim) -> None:
         self._core = core
         self.claim = claim
-        thread = _thread.get_ident()
 
         def finish_claim(_: object) -> None:
-            if claim.grant and not sys.is_finalizing() and work_may_be_running(thread):
-                claim.grant.keep_for(claim.options.timing.margin)
             core.runtime.submit(lambda: core.finish(claim))
 
         # An exception from a signal handler can skip even the finally clause that calls finish().

@@ -69,6 +69,7 @@ class Run:
         self._raise_if_interrupted()
         self._lease.check()  # unlike the line above, this also raises for a released lease
         with self._nesting.scope(self._grant, frame), self._hard_deadline():
+            self._lease._claim.block_thread = self._thread
             try:
                 yield
             except BaseException as error:
@@ -82,6 +83,7 @@ class Run:
         self._lease._run_has_ended = True
         if not sys.is_finalizing() and self._may_have_left_step(error):
             self._grant.keep_for(self._lease._claim.options.timing.margin)
+        self._lease._claim.block_thread = 0
 
     def _may_have_left_step(self, error: BaseException | None) -> bool:
         was_cancelled = self._cancellations() > self._cancellations_before_run  # even if caught
