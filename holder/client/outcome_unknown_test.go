@@ -103,24 +103,60 @@ func TestWaitForbiddenAfterLostResponseIsUnknown(t *testing.T) {
 	})
 }
 
-// The node serves the first polls, and rejects the rest. If it has served none, the rejection is final. Otherwise the
-// outcome is unknown, because a poll in the queue may be granted just as the next is rejected.
-func TestWaitForbiddenWhileQueuedIsUnknown(t *testing.T) {
-	for allowed, want := range map[int]lease.Code{0: lease.CodeForbidden, 2: lease.CodeOutcomeUnknown} {
-		synctest.Test(t, func(t *testing.T) {
-			nodes, c := startInBubble(t, 1, liveStore(t))
-			nodes[0].fault = func(_ context.Context, n int, serve serveCall) (any, error) {
-				if n <= allowed {
-					return serve()
+// The node handles two polls, and denies the rest. The second is still in the queue then, so its fate decides the wait.
+func TestWaitDeniedWhileQueuedAwaitsItsOpenPoll(t *testing.T) {
+	forbidden := &lease.ForbiddenError{Identity: "o", Permission: "hold", Key: "k"}
+	for _, denial := range []error{forbidden, lease.ErrUnauthenticated} {
+		for fate, want := range map[string]lease.Code{
+			"held":    lease.CodeOf(denial),
+			"revoked": lease.CodeOf(denial),
+			"granted": "",
+			"lost":    lease.CodeOutcomeUnknown,
+			"silent":  lease.CodeOutcomeUnknown,
+		} {
+			synctest.Test(t, func(t *testing.T) {
+				store := liveStore(t)
+				nodes, c := startInBubble(t, 1, store)
+				denied := make(chan struct{})
+				nodes[0].fault = func(ctx context.Context, n int, serve serveCall) (any, error) {
+					if n > 2 {
+						close(denied) // a further poll would panic
+						return failCall(denial)
+					}
+					if n == 1 || fate == "held" {
+						return serve()
+					}
+					<-denied
+					time.Sleep(time.Millisecond) // the denial arrives first
+					switch fate {
+					case "revoked":
+						return failCall(lease.ErrUnavailable)
+					case "granted":
+						releaseFirst(t, store)
+						return serve()
+					case "silent":
+						<-ctx.Done()
+					}
+					return nil, errReset
 				}
-				return nil, wire.StatusOf(&lease.ForbiddenError{Identity: "o", Permission: "hold", Key: "k"}, wire.Leader{}).Err()
-			}
-			_, err := c.Acquire(timeoutContext(t, time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 30 * time.Second})
-			if lease.CodeOf(err) != want {
-				t.Errorf("after %d polls: got %v, want %s", allowed, err, want)
-			}
-		})
+				_, err := c.Acquire(timeoutContext(t, time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 30 * time.Second})
+				if lease.CodeOf(err) != want {
+					t.Errorf("open poll %s: got %v, want %q", fate, err, want)
+				}
+			})
+		}
 	}
+}
+
+func TestWaitDeniedAtOnceIsFinal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		nodes, c := startInBubble(t, 1, liveStore(t))
+		nodes[0].fault = func(context.Context, int, serveCall) (any, error) {
+			return nil, wire.StatusOf(&lease.ForbiddenError{Identity: "o", Permission: "hold", Key: "k"}, wire.Leader{}).Err()
+		}
+		_, err := c.Acquire(timeoutContext(t, time.Minute), lease.AcquireRequest{Key: "k", Owner: "o", TTL: time.Minute, Wait: 30 * time.Second})
+		wantCode(t, "the wait", err, lease.CodeForbidden)
+	})
 }
 
 func TestBatchItemOutcomeStaysUnknownAfterLostResponse(t *testing.T) {

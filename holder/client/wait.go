@@ -196,6 +196,8 @@ func (w *wait) statusWithoutGrant() waitStatus {
 	switch {
 	case w.polls.inFlight != 0 || time.Until(w.endsAt) >= minPoll:
 		return waitStatus{phase: waitPolling}
+	case w.outcome.denialErr != nil:
+		return waitFailed(protocol.KeepUnknown(w.outcome.unknownErr, w.outcome.denialErr))
 	case w.outcome.isCertainlyHeld():
 		return waitFailed(w.outcome.lastHeldErr)
 	default:

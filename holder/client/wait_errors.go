@@ -25,9 +25,10 @@ const (
 	verdictOverQuota                      // the caller has exceeded a quota, and waiting does not help
 	verdictQueueFull                      // the key's queue is full, but an earlier poll may be in it
 	verdictRestoring                      // the cluster grants nothing for a while after a restore
+	verdictDenied                         // the caller has lost its access, but an earlier poll may be in the queue
 	verdictUnknown                        // the poll may have been granted without a response
 	verdictUnavailable                    // the poll was not applied
-	verdictRejected                       // any other rejection, such as a missing permission
+	verdictRejected                       // any other rejection
 )
 
 // classify returns the verdict for the poll p, which has failed with err.
@@ -36,6 +37,7 @@ func (w *wait) classify(p poll, err error) pollVerdict {
 	_, lost := errors.AsType[*lease.LostError](err)
 	limit, exhausted := errors.AsType[*lease.ExhaustedError](err)
 	_, restoring := errors.AsType[*lease.RestoringError](err)
+	denied := lease.CodeOf(err) == lease.CodeForbidden || lease.CodeOf(err) == lease.CodeUnauthenticated
 	switch {
 	case held:
 		return verdictHeld
@@ -51,6 +53,8 @@ func (w *wait) classify(p poll, err error) pollVerdict {
 		return verdictQueueFull
 	case restoring:
 		return verdictRestoring
+	case denied && w.outcome.wasQueued():
+		return verdictDenied
 	case errors.Is(err, lease.ErrOutcomeUnknown):
 		return verdictUnknown
 	case errors.Is(err, lease.ErrUnavailable):
@@ -94,13 +98,16 @@ func (w *wait) recoverFrom(e pollEvent, verdict pollVerdict, err error) {
 		w.notify(err)
 	case verdictOverQuota: // more polls are pointless, but a poll in flight may still be granted
 		w.stopSending()
+	case verdictDenied: // canceling a poll in flight would make the outcome unknown, and so hide the reason
+		w.client.conns.noteResponse(e.conn.link, wire.LeaderOf(e.grpcErr))
+		w.stopSending()
 	case verdictUnknown, verdictUnavailable:
 		w.client.conns.noteFailure(e.conn.link, e.grpcErr) // steers the next poll to another node
 	}
 }
 
 // stopSending prevents further polls, by moving the end of the wait to now. The result then comes from a poll in
-// flight, or else from [wait.finalAcquire].
+// flight, or else from a denial or [wait.finalAcquire].
 func (w *wait) stopSending() { w.endsAt = time.Now() }
 
 // handleHeld handles the normal result of a poll: another owner still holds the key.

@@ -30,6 +30,7 @@ type waitOutcome struct {
 	latest          pollResult
 	lastHeldErr     *lease.HeldError // of the latest resultHeld, or nil
 	lastThrottleErr error            // of the latest resultThrottled, or nil
+	denialErr       error            // of the latest verdictDenied, or nil
 
 	unknownErr      error // the error of a poll that may have been granted without a response, or nil
 	lastUnknownPoll int   // the number of the newest such poll
@@ -51,6 +52,9 @@ func (o *waitOutcome) noteFailed(pollNumber int, verdict pollVerdict, err error)
 	case verdictThrottled:
 		o.latest = resultThrottled
 		o.lastThrottleErr = err
+	case verdictDenied:
+		o.latest = resultFailed
+		o.denialErr = err
 	case verdictUnknown:
 		o.latest = resultFailed
 		o.unknownErr = err
