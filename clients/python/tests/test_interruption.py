@@ -386,28 +386,31 @@ class InterruptionTest(Case):
 
     def test_reacquire_does_not_run_beside_the_previous_step(self):
         leases = []
+        cancelled = asyncio.Event()
 
         async def work(lease):
             leases.append(lease)
             if len(leases) == 1:
                 running = self.start(self.checked_step, lease)
                 self.suspend(TTL)
-                await asyncio.wrap_future(running)
+                try:
+                    await asyncio.wrap_future(running)
+                finally:
+                    cancelled.set()
             self.assertFalse(leases[0].held)
             lease.check()
 
+        def has_resumed():
+            return len(leases) > 1 or not leases[0]._grant.fence()
+
         async def main():
             running = asyncio.create_task(self.holder.run_async(self.key, work, reacquire=True))
-            await asyncio.to_thread(
-                eventually, lambda: leases and leases[0]._grant.last_expiry and resumed(leases[0])
-            )
+            await cancelled.wait()
+            await asyncio.to_thread(eventually, has_resumed)
             await asyncio.wait([running], timeout=0.2)  # time for a call that comes too early
             self.assertEqual(len(leases), 1)
             self.suspend(1.1 * MARGIN)
             await running
-
-        def resumed(lease):
-            return not lease._grant.fence()
 
         asyncio.run(main())
         self.assertEqual([lease.epoch for lease in leases], [1, 1])
