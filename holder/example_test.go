@@ -116,28 +116,47 @@ type accounts struct {
 	token   uint64
 }
 
-// update simulates
+// read simulates
 //
-//	UPDATE accounts SET balance = $1, token = $2 WHERE id = $3 AND token <= $2
+//	UPDATE accounts SET token = $1 WHERE id = $2 AND token <= $1 RETURNING balance
 //
-// and returns how many rows were affected.
-func (a *accounts) update(balance int, token uint64) int {
+// and reports whether a row was affected.
+func (a *accounts) read(token uint64) (balance int, ok bool) {
 	if a.token > token {
-		return 0
+		return 0, false
 	}
-	a.balance = balance
 	a.token = token
-	return 1
+	return a.balance, true
 }
 
-// Use the epoch as a fencing token, so that a delayed write from a former owner has no effect.
+// write simulates
+//
+//	UPDATE accounts SET balance = $1 WHERE id = $3 AND token = $2
+//
+// and reports whether a row was affected.
+func (a *accounts) write(balance int, token uint64) (ok bool) {
+	if a.token != token {
+		return false
+	}
+	a.balance = balance
+	return true
+}
+
+// Use the epoch as a fencing token in reads and writes, so that a delayed write from a former owner has no effect.
 // Package guard implements this for common resources.
 func ExampleLease_Epoch_sqlTable() {
 	ctx := context.Background()
 	store := leasetest.NewMemory(lease.NewSystemClock()) // in production, use client.Dial
-	var table accounts
+	table := accounts{balance: 100}
+	read := func(l *holder.Lease) int {
+		balance, ok := table.read(l.Epoch())
+		if !ok {
+			panic("no longer the owner")
+		}
+		return balance
+	}
 	write := func(l *holder.Lease, balance int) {
-		if table.update(balance, l.Epoch()) == 0 {
+		if !table.write(balance, l.Epoch()) {
 			fmt.Println(l.Owner(), "is no longer the owner: nothing was written")
 			return
 		}
@@ -149,15 +168,15 @@ func ExampleLease_Epoch_sqlTable() {
 	defer h1.Close()
 	defer h2.Close()
 	first, _ := h1.Acquire(ctx, "accounts/7")
-	write(first, 100)
+	seenByFirst := read(first)
 	_ = first.Release(ctx) // or the lease expires during a pause or partition
 	second, _ := h2.Acquire(ctx, "accounts/7")
-	write(second, 70)
-	write(first, 120) // a delayed write
+	seenBySecond := read(second)
+	write(first, seenByFirst-10) // a delayed write, which the second owner has not seen
+	write(second, seenBySecond-30)
 	// Output:
-	// replica-1 wrote 100
-	// replica-2 wrote 70
 	// replica-1 is no longer the owner: nothing was written
+	// replica-2 wrote 70
 }
 
 func replica(store lease.Store, owner string) *holder.Holder {

@@ -61,7 +61,7 @@ func (l *Lease) Key() string { return l.state.Key }
 // Owner returns the owner.
 func (l *Lease) Owner() string { return l.holder.config.Owner }
 
-// Epoch returns the fencing token. Pass it with every write, and have the resource reject tokens
+// Epoch returns the fencing token. Pass it with every read and write, and have the resource reject tokens
 // lower than the highest it has seen; package guard implements this.
 func (l *Lease) Epoch() uint64 { return l.state.Epoch }
 

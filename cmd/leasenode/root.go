@@ -111,7 +111,7 @@ func (a *app) rootCommand() *cobra.Command {
 		Long: `leasenode is a replicated lease service that gives each key one owner at a time.
 
 A client owns a key until its lease expires or is released. Each grant has an increasing
-epoch (fencing token): send it with every write, and have the resource reject lower ones.
+epoch (fencing token): send it with reads and writes, and have the resource reject lower ones.
 
 Run "leasenode dev" to start a local cluster. Other commands connect to it by default; use
 --endpoints to connect to any nodes of another cluster.

@@ -19,6 +19,6 @@
 // # Limitations
 //
 // A guard excludes older owners. It does not exclude two goroutines of the same owner, whose tokens
-// are equal. It learns of an owner on that owner's first write, not when the lease begins, so a new
-// owner must present its token before it reads.
+// are equal. It learns of an owner only from that owner's token, not when the lease begins. So it
+// must check and record the token of a read too, or a former owner could still change what was read.
 package guard

@@ -82,7 +82,7 @@ func TestFencingGuideMatchesExample(t *testing.T) {
 	require.NoError(t, err)
 	guide, err := os.ReadFile("../../docs/guides/fencing.md")
 	require.NoError(t, err)
-	method := regexp.MustCompile(`(?ms)^func \(r \*resource\) write.*?^}$`)
+	method := regexp.MustCompile(`(?ms)^func \(r \*resource\) access.*?^}$`)
 	require.NotEmpty(t, method.Find(example))
 	assert.Equal(t, string(method.Find(example)), string(method.Find(guide)))
 }

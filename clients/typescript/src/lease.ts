@@ -10,8 +10,8 @@ export interface Lease {
   readonly key: string;
   readonly owner: string;
   /**
-   * The fencing token. Send it with every write, and have the resource reject epochs below the
-   * highest it has seen.
+   * The fencing token. Send it with every read and write, and have the resource reject epochs below
+   * the highest it has seen.
    */
   readonly epoch: bigint;
   /**

@@ -74,6 +74,37 @@ func celery(n *network) recipe {
 	}
 }
 
+// celeryTakeover resumes a former leader just after its successor has read the schedule.
+const celeryTakeover = `
+import json, os, runpy
+from unittest import mock
+from tasks import app
+
+def start(epoch):
+    os.environ["LEASENODE_EPOCH"] = epoch
+    return runpy.run_path("takeover.py")["Scheduler"](app)
+
+def resume(text, loads=json.loads):
+    try:
+        former.apply_async(former.schedule["slow"])
+    except SystemExit:
+        print("stopped")
+    return loads(text)
+
+former = start("9")
+with mock.patch("json.loads", resume):
+    start("10")
+`
+
+func TestCeleryRecipeFencesItsRead(t *testing.T) {
+	n := &network{T: t, dir: t.TempDir()}
+	celery(n)
+	n.write("test.py", celeryTakeover)
+	if out := n.sh("HOST=1 /usr/bin/python3 test.py"); out != "stopped\n" {
+		t.Errorf("the former leader printed %q, want it to be stopped", out)
+	}
+}
+
 func address(n *network) recipe {
 	const floatingIP = "192.0.2.9"
 	blocks := n.section("guides/lock.md", "Hold a floating IP address")

@@ -18,7 +18,7 @@ func Example() {
 	var mu sync.Mutex
 	newest := map[string]uint64{}
 	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		mu.Lock() // until the write completes
+		mu.Lock() // until the read or write completes
 		defer mu.Unlock()
 		token, err := httpguard.TokenOf(r.Header)
 		if err == nil {
@@ -32,12 +32,12 @@ func Example() {
 			return
 		}
 		newest[token.Key] = token.Epoch
-		_, _ = io.WriteString(w, "saved")
+		_, _ = io.WriteString(w, "balance: 100")
 	}))
 	defer service.Close()
 
-	put := func(token guard.Token) {
-		request, err := http.NewRequest(http.MethodPut, service.URL+"/7", strings.NewReader("balance: 70"))
+	send := func(method, body string, token guard.Token) {
+		request, err := http.NewRequest(method, service.URL+"/7", strings.NewReader(body))
 		if err != nil {
 			panic(err)
 		}
@@ -49,8 +49,8 @@ func Example() {
 		defer response.Body.Close()
 		fmt.Println(response.Status, httpguard.ErrorOf(response))
 	}
-	put(guard.Token{Key: "accounts/7", Epoch: 2})
-	put(guard.Token{Key: "accounts/7", Epoch: 1})
+	send(http.MethodGet, "", guard.Token{Key: "accounts/7", Epoch: 2}) // a read fences the former owner too
+	send(http.MethodPut, "balance: 70", guard.Token{Key: "accounts/7", Epoch: 1})
 	// Output:
 	// 200 OK <nil>
 	// 412 Precondition Failed stale fencing token for "accounts/7": epoch 1 is older than 2; the key has a new owner, stop writing
