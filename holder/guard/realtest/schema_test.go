@@ -4,6 +4,8 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"regexp"
+	"strings"
 	"sync"
 	"testing"
 
@@ -39,6 +41,15 @@ func TestSchemaInPostgreSQL(t *testing.T) {
 		newest, err := newestEpoch(d.session(t).QueryRowContext(t.Context(), callFunction, "a", 6))
 		require.NoError(t, err)
 		require.EqualValues(t, 7, newest)
+	})
+	t.Run("only a later function is kept", func(t *testing.T) {
+		version := regexp.MustCompile(`-- Version \d+`)
+		for other, isKept := range map[string]bool{"-- Version 100": true, "-- Version 0": false, "--": false} {
+			conn := admin.with(admin.newDatabase(t, version.ReplaceAllString(schema, other+" (other)"), schema)).session(t)
+			var source string
+			require.NoError(t, conn.QueryRowContext(t.Context(), "SELECT prosrc FROM pg_proc WHERE proname = 'leasenode_check'").Scan(&source))
+			require.Equal(t, isKept, strings.Contains(source, "(other)"), other)
+		}
 	})
 	t.Run("concurrent calls", func(t *testing.T) {
 		for _, before := range [][]string{nil, {releasedSchema}, {releasedSchema, otherFunction}} {

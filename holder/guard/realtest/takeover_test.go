@@ -294,6 +294,54 @@ func TestSuccessorThatCannotEndSessionsInPostgreSQL(t *testing.T) {
 	concurrently(t, tests)
 }
 
+// Each owner has its own role, so the successor ends no session. An aborted transaction has no locks, but keeps its
+// connection, and a lost owner never rolls it back.
+func TestStaleTransactionsOfALostOwnerEndInPostgreSQL(t *testing.T) {
+	t.Parallel()
+	admin := postgreSQL(t)
+	blue, green := admin.newRole(t, "blue"), admin.newRole(t, "green")
+	// takeOver returns the former owner's transactions that were waiting as its successor committed.
+	takeOver := func(t *testing.T, former owner, successor database) []*sql.Tx {
+		pool := former.freeze(t, 4)
+		name, committed := rand.Text(), make(chan error, 1)
+		next := owner{successor, former.check, former.token}.at(2)
+		go func() { committed <- next.commit(t, "SET LOCAL application_name = '"+name+"'") }()
+		admin.awaitWaiting(t, name, 1)
+		require.NoError(t, errors.Join(pool[0].Rollback(), <-committed))
+		return pool[1:]
+	}
+
+	checkers := currentCheckers()
+	checkers["Statement"] = checkWith(admin.dialect.Statement())
+	observer := admin.session(t)
+	for name, check := range checkers {
+		former := owner{blue, check, guard.Token{Key: rand.Text(), Epoch: 1}}
+		takeOver(t, former, green)
+		polltest.Eventually(t, idleLimit, name+" ends the transactions", func() bool {
+			var n int
+			const query = "SELECT count(*) FROM pg_stat_activity WHERE usename = 'blue' AND state <> 'idle'"
+			require.NoError(t, observer.QueryRowContext(t.Context(), query).Scan(&n))
+			return n == 0
+		})
+		require.ErrorAs(t, former.commit(t), new(*guard.StaleError), "%s: a check that has not waited gets the usual error", name)
+	}
+
+	t.Run("role that may end no session", func(t *testing.T) {
+		name := admin.newDatabase(t, admin.dialect.Schema(), "GRANT ALL ON leasenode_guard TO blue, green", revokeTerminate)
+		results := make(chan error, 4)
+		check := func(ctx context.Context, tx *sql.Tx, token guard.Token) error {
+			err := checkWith(callFunction)(ctx, tx, token)
+			if err != nil {
+				results <- err
+			}
+			return err
+		}
+		for range takeOver(t, owner{blue.with(name), check, guard.Token{Key: rand.Text(), Epoch: 1}}, green.with(name)) {
+			require.ErrorAs(t, <-results, new(*guard.StaleError))
+		}
+	})
+}
+
 // Each form of the check must set the same limits, and only for its transaction.
 func TestLimitsOfEachCheckInPostgreSQL(t *testing.T) {
 	t.Parallel()

@@ -3,6 +3,7 @@
 DO $schema$
 DECLARE
   definition CONSTANT text := $function$
+-- Version 1. Raise it with each change, so that an older schema leaves this function in place.
 DECLARE
   -- The caller's search_path selects the table. Advisory locks are shared by all schemas, so they include its OID.
   -- Owners of all versions must compute the same numbers.
@@ -63,6 +64,14 @@ BEGIN
   IF current_setting('leasenode.return_epoch', true) = 'on' THEN
     PERFORM set_config('leasenode.return_epoch', 'off', true);
   ELSIF newest > token_epoch THEN
+    -- The error would cancel any limit that is set here. After a long wait, the owner may be lost, and never roll back.
+    IF clock_timestamp() > statement_timestamp() + interval '1 second' THEN
+      BEGIN
+        PERFORM pg_terminate_backend(pg_backend_pid());
+      EXCEPTION WHEN insufficient_privilege THEN
+        NULL; -- The role may end no session.
+      END;
+    END IF;
     RAISE EXCEPTION 'epoch % of the key % is stale, because that has had epoch %', token_epoch, token_key, newest
       USING ERRCODE = 'LN001', HINT = 'The key has a newer owner. Roll back, and stop working on it.';
   END IF;
@@ -73,9 +82,11 @@ BEGIN
   RETURN newest;
 END
 $function$;
+  version_pattern CONSTANT text := '-- Version ([0-9]+)';
   outdated CONSTANT boolean := NOT EXISTS (
     SELECT FROM pg_proc JOIN pg_namespace ON pg_namespace.oid = pronamespace
-    WHERE nspname = current_schema() AND proname = 'leasenode_check' AND prosrc = definition);
+    WHERE nspname = current_schema() AND proname = 'leasenode_check' AND (prosrc = definition
+      OR substring(prosrc FROM version_pattern)::integer > substring(definition FROM version_pattern)::integer));
 BEGIN
   -- Concurrent changes to the catalog fail, even with IF NOT EXISTS and OR REPLACE.
   IF outdated THEN
