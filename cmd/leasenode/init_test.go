@@ -36,7 +36,7 @@ func emptyNode(t *testing.T) func(args ...string) outcome {
 	api, peer := portblock.Addr(port), portblock.Addr(port+1)
 	launch(t, "serve", "--id", "n1", "--data-dir", t.TempDir(), "--api-addr", api, "--peer-addr", peer, "--cluster", "n1="+peer)
 	return func(args ...string) outcome {
-		return launch(t, append(args, "--endpoints", api, "--timeout", waitTimeout.String(), "-o", "json")...).finish(t)
+		return runDialing(t.Context(), strings.Join(append(args, "--endpoints", api, "--timeout", waitTimeout.String(), "-o", "json"), " "))
 	}
 }
 
