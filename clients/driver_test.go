@@ -9,6 +9,7 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"os/exec"
@@ -34,21 +35,24 @@ import (
 //
 // A driver takes a driverConfig as its last argument, and connects as the CLI's environment variables say. It reads
 // driverRequests from stdin until that ends, executes them concurrently, and prints driverEvents. All three types are
-// JSON, one value per line.
+// JSON, one value per line. With driverConfig.Candidate, it reads no requests, and takes part in elections instead.
 type language struct {
 	name    string
+	styles  []style // in which its candidates are written
 	command func(t *testing.T) *exec.Cmd
 }
 
 func languages() []language {
 	return []language{
-		{name: "Go", command: func(t *testing.T) *exec.Cmd {
+		{name: "Go", styles: []style{waiting, supervised}, command: func(t *testing.T) *exec.Cmd {
 			return groupCommand(t, os.Args[0], "-test.run=^TestGoDriver$")
 		}},
-		{name: "TypeScript", command: func(t *testing.T) *exec.Cmd {
+		{name: "TypeScript", styles: []style{waiting}, command: func(t *testing.T) *exec.Cmd {
 			return nodeCommand(t, "typescript/test/driver.js")
 		}},
-		{name: "Python", command: func(t *testing.T) *exec.Cmd { return python(t, nil, "python/tests/driver.py") }},
+		{name: "Python", styles: []style{waiting, interrupted}, command: func(t *testing.T) *exec.Cmd {
+			return python(t, nil, "python/tests/driver.py")
+		}},
 	}
 }
 
@@ -68,8 +72,19 @@ type driverConfig struct {
 	Relays map[string]string `json:"relays,omitempty"`
 	// FailReleases makes the Go driver use a releaseFailer.
 	FailReleases bool `json:"fail_releases,omitempty"`
+	// Candidate makes the driver a leader or a standby.
+	Candidate *candidateConfig `json:"candidate,omitempty"`
 
 	endpoints, env []string
+	// relayed makes startRoles connect each process to the first node, through a relay of its own.
+	relayed bool
+}
+
+type candidateConfig struct {
+	Style style `json:"style"`
+	// Keys has one key for each election.
+	Keys         []string `json:"keys"`
+	ResourcePort int      `json:"resource_port"`
 }
 
 type driverRequest struct {
@@ -77,11 +92,13 @@ type driverRequest struct {
 	//   - acquire, release or shutdown
 	//   - run, which works under the lease until it is fenced, and then acquires the key again
 	//   - job, which acquires the key with default options, does Work, and releases the key
-	//   - watch, which reports synced after the listing, and changed for each later event
+	//   - watch, which follows the held keys with Prefix. It reports reset before a listing, listed for each of its
+	//     records, synced after it, and changed for each later event.
 	//   - return, which returns from the main function without a shutdown
-	//   - cancel, which cancels all open calls, and must be the last request
+	//   - cancel, which cancels all open calls, and can be followed only by return
 	Op        string `json:"op"`
 	Key       string `json:"key"`
+	Prefix    string `json:"prefix,omitempty"`
 	AtLeastMs int64  `json:"at_least_ms,omitempty"`
 	// Work is what a job does under its lease: nothing (""), "release" the lease, "shutdown" the holder, "throw" an
 	// exception, or "wait" for the key that it already holds.
@@ -91,9 +108,10 @@ type driverRequest struct {
 type driverEvent struct {
 	// Event is acquired, released, shutdown, error, finished for a job, or started and stopped for
 	// the work of a run.
-	Event  string `json:"event"`
-	Key    string `json:"key"`
-	Epoch  uint64 `json:"epoch,string"`
+	Event string `json:"event"`
+	Key   string `json:"key"`
+	Epoch uint64 `json:"epoch,string"`
+	// Reason is that of an error, or the kind of a change, such as "acquired".
 	Reason string `json:"reason"`
 	// RemainingMs is the time from an acquired event until the lease would be fenced.
 	RemainingMs int64 `json:"remaining_ms"`
@@ -107,7 +125,12 @@ type driver struct {
 	stdout   *os.File
 	events   *json.Decoder
 	logPath  string
+	wait     func() *os.ProcessState
 }
+
+// callTimeout limits a driver's calls. Some long scenarios wait for a call to time out, after the default of TypeScript
+// and Python.
+func callTimeout() time.Duration { return testsize.Pick(10*time.Second, polltest.Limit()) }
 
 // start runs the driver until the test ends, with the addresses of all nodes of clusters.
 func (l language) start(t *testing.T, config driverConfig, clusters ...*clustertest.Cluster) *driver {
@@ -117,8 +140,7 @@ func (l language) start(t *testing.T, config driverConfig, clusters ...*clustert
 			config.endpoints = append(config.endpoints, node.APIAddr)
 		}
 	}
-	// Some long scenarios wait for a call to time out, after the default of TypeScript and Python.
-	config.TimeoutMs = testsize.Pick(10*time.Second, polltest.Limit()).Milliseconds()
+	config.TimeoutMs = callTimeout().Milliseconds()
 	argument, err := json.Marshal(config)
 	require.NoError(t, err)
 	cmd := l.command(t)
@@ -136,11 +158,15 @@ func (l language) start(t *testing.T, config driverConfig, clusters ...*clustert
 	require.NoError(t, err)
 	require.NoError(t, cmd.Start())
 	d := &driver{t: t, process: cmd.Process, requests: json.NewEncoder(stdin), stdout: stdout, events: json.NewDecoder(stdout), logPath: log.Name()}
+	d.wait = sync.OnceValue(func() *os.ProcessState {
+		_ = cmd.Wait() // the state says how it has ended
+		return cmd.ProcessState
+	})
 	t.Cleanup(func() {
-		_ = cmd.Wait() // killed by the test's context
+		state := d.wait() // killed by the test's context
 		_ = stdout.Close()
 		if t.Failed() {
-			t.Log(d.log())
+			t.Logf("process %d, %v, %s:\n%s", state.Pid(), state, argument, d.log())
 		}
 	})
 	return d
@@ -185,6 +211,15 @@ func (d *driver) do(request driverRequest, event string) driverEvent {
 	return d.expect(event)
 }
 
+// awaitExit skips all further events, and waits until the process has exited.
+func (d *driver) awaitExit() *os.ProcessState {
+	d.t.Helper()
+	require.NoError(d.t, d.stdout.SetReadDeadline(time.Now().Add(polltest.Limit())))
+	_, err := io.Copy(io.Discard, d.stdout)
+	require.NoError(d.t, err, "wait for the exit")
+	return d.wait()
+}
+
 func (d *driver) log() string {
 	d.t.Helper()
 	text, err := os.ReadFile(d.logPath)
@@ -199,6 +234,10 @@ func TestGoDriver(t *testing.T) {
 	}
 	var config driverConfig
 	require.NoError(t, json.Unmarshal([]byte(flag.Arg(0)), &config))
+	if config.Candidate != nil && config.Candidate.Style == supervised {
+		runSupervised(t, config)
+		return
+	}
 	c, err := client.Dial(strings.Split(os.Getenv("LEASENODE_ENDPOINTS"), ","),
 		client.WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 			return new(net.Dialer).DialContext(ctx, "tcp", cmp.Or(config.Relays[addr], addr))
@@ -214,6 +253,10 @@ func TestGoDriver(t *testing.T) {
 	h, err := holder.New(store, holder.Config{TTL: time.Duration(config.TTLMs) * time.Millisecond})
 	require.NoError(t, err)
 	defer h.Close()
+	if config.Candidate != nil {
+		runCandidate(t, h, config)
+		return
+	}
 	var running sync.WaitGroup
 	t.Cleanup(running.Wait)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -227,7 +270,7 @@ func TestGoDriver(t *testing.T) {
 		}
 		running.Go(func() {
 			if err := d.execute(ctx, request); err != nil {
-				d.emit(driverEvent{Event: "error", Key: request.Key, Reason: string(lease.CodeOf(err))})
+				emit(driverEvent{Event: "error", Key: request.Key, Reason: string(lease.CodeOf(err))})
 			}
 		})
 	}
@@ -242,7 +285,7 @@ type goDriver struct {
 	leases  sync.Map
 }
 
-func (*goDriver) emit(event driverEvent) { _ = json.NewEncoder(os.Stdout).Encode(event) }
+func emit(event driverEvent) { _ = json.NewEncoder(os.Stdout).Encode(event) }
 
 func (d *goDriver) execute(ctx context.Context, request driverRequest) error {
 	call, cancel := context.WithTimeout(ctx, d.timeout)
@@ -255,18 +298,18 @@ func (d *goDriver) execute(ctx context.Context, request driverRequest) error {
 			return err
 		}
 		d.leases.Store(key, l)
-		d.emit(driverEvent{Event: "acquired", Key: key, Epoch: l.Epoch(), RemainingMs: l.Remaining().Milliseconds()})
+		emit(driverEvent{Event: "acquired", Key: key, Epoch: l.Epoch(), RemainingMs: l.Remaining().Milliseconds()})
 	case "release":
 		l, _ := d.leases.Load(key)
 		if err := l.(*holder.Lease).Release(call); err != nil {
 			return err
 		}
-		d.emit(driverEvent{Event: "released", Key: key})
+		emit(driverEvent{Event: "released", Key: key})
 	case "run":
 		err := d.holder.Run(ctx, key, func(ctx context.Context, l *holder.Lease) error {
-			d.emit(driverEvent{Event: "started", Key: key, Epoch: l.Epoch()})
+			emit(driverEvent{Event: "started", Key: key, Epoch: l.Epoch()})
 			<-ctx.Done()
-			d.emit(driverEvent{Event: "stopped", Key: key})
+			emit(driverEvent{Event: "stopped", Key: key})
 			return nil
 		}, holder.WithReacquire())
 		fmt.Fprintln(os.Stderr, "run returned:", err)
@@ -274,16 +317,16 @@ func (d *goDriver) execute(ctx context.Context, request driverRequest) error {
 		if err := d.job(ctx, request, atLeast); err != nil {
 			return err
 		}
-		d.emit(driverEvent{Event: "finished", Key: key})
+		emit(driverEvent{Event: "finished", Key: key})
 	case "watch":
-		return d.watch(ctx, key)
+		return d.watch(ctx, request.Prefix)
 	case "cancel":
 		d.cancel()
 	case "shutdown":
 		if err := d.holder.Shutdown(call); err != nil {
 			return err
 		}
-		d.emit(driverEvent{Event: "shutdown"})
+		emit(driverEvent{Event: "shutdown"})
 	}
 	return nil
 }
@@ -311,16 +354,23 @@ func (d *goDriver) job(ctx context.Context, request driverRequest, option holder
 	}, option)
 }
 
-func (d *goDriver) watch(ctx context.Context, key string) error {
-	for update, err := range d.client.Watch(ctx, lease.WatchRequest{Key: key, Sync: true}) {
+func (d *goDriver) watch(ctx context.Context, prefix string) error {
+	request := lease.WatchRequest{Prefix: prefix, Sync: true, Selection: lease.HeldOnly}
+	for update, err := range d.client.Watch(ctx, request) {
 		if err != nil {
 			return err
 		}
-		if update.Synced {
-			d.emit(driverEvent{Event: "synced"})
+		if update.Reset {
+			emit(driverEvent{Event: "reset"})
 		}
-		for range update.Events {
-			d.emit(driverEvent{Event: "changed"})
+		for _, record := range update.Records {
+			emit(driverEvent{Event: "listed", Key: record.Key, Epoch: record.Epoch})
+		}
+		if update.Synced {
+			emit(driverEvent{Event: "synced"})
+		}
+		for _, event := range update.Events {
+			emit(driverEvent{Event: "changed", Key: event.Record.Key, Epoch: event.Record.Epoch, Reason: event.Kind.String()})
 		}
 	}
 	return nil

@@ -4,7 +4,6 @@ package clients_test
 
 import (
 	"context"
-	"io"
 	"strings"
 	"testing"
 	"time"
@@ -64,13 +63,11 @@ func scenarioForgottenRelease(t *testing.T, l language) {
 	d.await("finished")
 }
 
-// wantExit makes the driver's main function return, and waits until the process has exited.
+// wantExit makes the driver's main function return, and waits until the process has exited with 0.
 func (d *driver) wantExit() {
 	d.t.Helper()
 	d.send(driverRequest{Op: "return"})
-	require.NoError(d.t, d.stdout.SetReadDeadline(time.Now().Add(clustertest.Timeout)))
-	_, err := io.Copy(io.Discard, d.stdout)
-	require.NoError(d.t, err, "wait for the exit")
+	require.Zero(d.t, d.awaitExit().ExitCode(), "exit code")
 }
 
 // scenarioReturnWithLease returns from main without releasing a lease. The renewals must not keep the process alive.

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -83,7 +84,8 @@ func scenarioMaintenance(t *testing.T, l language) {
 }
 
 // The driver knows only the first node, through the relay r, a proxy that records the traffic. A second node is added,
-// and moves to another address. Then the first is removed, so the driver must have discovered the second.
+// and moves to another address. Then the first is removed, so the driver must have discovered the second. So must each
+// of the roles, even the idle client.
 func scenarioMembership(t *testing.T, l language) {
 	cluster := stoppedCluster(t, 2)
 	cluster.Peers = proccluster.ClusterFlag(cluster.Nodes[:1])
@@ -91,6 +93,7 @@ func scenarioMembership(t *testing.T, l language) {
 	cluster.Init(0)
 	d, r := l.startRelayed(t, driverConfig{TTLMs: procedureTTLMs}, cluster)
 	d.do(driverRequest{Op: "run", Key: scenarioKey}, "started")
+	roles := l.startRoles(t, driverConfig{TTLMs: procedureTTLMs, relayed: true}, cluster)
 
 	if l.name != "Go" {
 		// HTTP clients must send this header, or a node would reject host names that it does not know.
@@ -105,11 +108,14 @@ func scenarioMembership(t *testing.T, l language) {
 	changeMember(cluster, lease.MemberAdd, 1)
 	added.APIAddr = cluster.FreeAddr()
 	cluster.Restart(1)
-	r.await(responses, added.APIAddr) // the driver has been told the new address
+	for _, r := range append(roles.relays, r) {
+		r.await(responses, added.APIAddr) // the process has been told the new address
+	}
 	changeMember(cluster, lease.MemberPromote, 1)
 	changeMember(cluster, lease.MemberRemove, 0)
 	cluster.Kill(0)
 	d.wantRenewing(cluster)
+	roles.wantUnharmed()
 }
 
 // newAuthority returns a directory with a CA and its certificates for n1 and worker.
@@ -149,6 +155,7 @@ func scenarioCARotation(t *testing.T, l language) {
 	cluster, files := secureCluster(t, dir)
 	d := l.start(t, driverConfig{TTLMs: procedureTTLMs, env: tlsEnv(files)}, cluster)
 	d.do(driverRequest{Op: "run", Key: scenarioKey}, "started")
+	roles := l.startRoles(t, driverConfig{TTLMs: procedureTTLMs, env: tlsEnv(files)}, cluster)
 	// install replaces the file name in dir with the concatenation of its versions in the source directories.
 	install := func(name string, sources ...string) {
 		var content []byte
@@ -171,16 +178,19 @@ func scenarioCARotation(t *testing.T, l language) {
 	install(certs.CAFile, next)
 	cluster.Restart(0) // so that no old connection is left
 	d.wantRenewing(cluster)
+	roles.wantUnharmed()
 }
 
 // scenarioTokenRotation replaces the driver's token file and revokes the old token. The driver must
-// keep renewing without a restart.
+// keep renewing without a restart, and the roles must go on. A client whose file keeps the old token must get a final
+// error for its watch and its wait.
 func scenarioTokenRotation(t *testing.T, l language) {
 	dir := newAuthority(t)
 	former := rand.Text()
 	next := rand.Text()
 	policy := filepath.Join(dir, "policy.yaml")
 	token := filepath.Join(dir, "token")
+	forgotten := filepath.Join(dir, "forgotten")
 	accept := func(tokens ...string) {
 		text := []byte("rules: [{identities: [worker], permissions: [hold, read], keys: ['*']}]\ntokens:\n")
 		for _, token := range tokens {
@@ -189,19 +199,37 @@ func scenarioTokenRotation(t *testing.T, l language) {
 		require.NoError(t, atomicfile.Write(policy, text, 0o600))
 	}
 	accept(former, next)
-	require.NoError(t, atomicfile.Write(token, []byte(former+"\n"), 0o600))
+	for _, path := range []string{token, forgotten} {
+		require.NoError(t, atomicfile.Write(path, []byte(former+"\n"), 0o600))
+	}
 	cluster, files := secureCluster(t, dir, "--policy", policy)
-	d := l.start(t, driverConfig{TTLMs: procedureTTLMs, env: []string{"LEASENODE_TLS_CA=" + files.CA, "LEASENODE_TOKEN_FILE=" + token}}, cluster)
+	using := func(token string) driverConfig {
+		return driverConfig{TTLMs: procedureTTLMs, env: []string{"LEASENODE_TLS_CA=" + files.CA, "LEASENODE_TOKEN_FILE=" + token}}
+	}
+	d := l.start(t, using(token), cluster)
 	d.do(driverRequest{Op: "run", Key: scenarioKey}, "started")
+	roles := l.startRoles(t, using(token), cluster)
+	revoked := l.start(t, using(forgotten), cluster)
+	revoked.do(driverRequest{Op: "watch", Prefix: "unused/"}, "reset")
+	revoked.expect("synced")
+	revoked.send(driverRequest{Op: "job", Key: scenarioKey})
+	roles.awaitWaiters(scenarioKey, 1)
+	var revokedLock *driver
+	if slices.Contains(l.styles, supervised) {
+		revokedLock = roles.startCandidate(using(forgotten), supervised, scenarioKey)
+		roles.awaitWaiters(scenarioKey, 2)
+	}
 
 	require.NoError(t, atomicfile.Write(token, []byte(next+"\n"), 0o600))
 	accept(next)
-	revoked, err := client.Dial(cluster.Endpoints(), client.WithTLS(client.TLSFiles{CA: files.CA}), client.WithToken(former))
-	require.NoError(t, err)
-	defer revoked.Close()
-	cluster.Eventually("the former token is rejected", func(ctx context.Context) bool {
-		_, err := revoked.Get(ctx, lease.GetRequest{Key: scenarioKey})
-		return lease.CodeOf(err) == lease.CodeUnauthenticated
-	})
+	require.ElementsMatch(t, []driverEvent{
+		{Event: "error", Reason: "UNAUTHENTICATED"},
+		{Event: "error", Reason: "UNAUTHENTICATED", Key: scenarioKey},
+	}, []driverEvent{revoked.next(), revoked.next()})
+	if revokedLock != nil {
+		require.Equal(t, 1, revokedLock.awaitExit().ExitCode(), "exit code of lock")
+		require.Contains(t, revokedLock.log(), "unauthenticated")
+	}
 	d.wantRenewing(cluster)
+	roles.wantUnharmed()
 }

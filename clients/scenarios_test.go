@@ -45,6 +45,9 @@ const (
 // request runs work that returns at once, and d.wantWorking checks that the driver can still make a call.
 //
 // l.startRelayed also returns a relay, r: a TCP proxy between the driver and the node, which can inject faults.
+//
+// l.startRoles adds a leader, a standby, a watcher and an idle client (see roles_test.go). In Go's scenarios, it also
+// adds a leader and a standby under "leasenode lock".
 func TestScenarios(t *testing.T) {
 	t.Parallel()
 	for _, s := range []struct {
@@ -130,6 +133,8 @@ func read(t *testing.T, c *client.Client, key string) lease.Result {
 
 // scenarioShutdown checks that a shutdown stops running work, and frees its key. The holder cannot see the work under
 // a lease from a plain acquire, so it must keep that key for one margin.
+//
+// The roles then see a deployment: the node shuts down and restarts, and each process gets SIGTERM.
 func scenarioShutdown(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	c := cluster.Dial()
@@ -145,6 +150,11 @@ func scenarioShutdown(t *testing.T, l language) {
 	d.expect("shutdown")
 	require.Zero(t, remaining(t, c, scenarioKey), "remaining time after the work")
 	requireKeptForMargin(t, c, "plain", scenarioLongTTLMs)
+
+	roles := l.startRoles(t, driverConfig{TTLMs: scenarioLongTTLMs}, cluster)
+	cluster.Restart(0)
+	roles.replaceStandbys()
+	roles.wantUnharmed()
 }
 
 // requireKeptForMargin checks that key was released, and left taken for the default margin of a holder with that TTL.
@@ -281,18 +291,28 @@ func scenarioFrozenHolder(t *testing.T, l language) {
 }
 
 // scenarioOutage kills the only node, so the work must stop. The cluster clock stands still meanwhile, so after the
-// restart the work must resume at the same epoch.
+// restart the work must resume at the same epoch. A further standby is terminated during the outage, and must exit
+// without waiting for its end.
 func scenarioOutage(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	d := l.start(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
-	d.runAttached(cluster, scenarioKey)
-	cluster.KillAll()
+	d.do(driverRequest{Op: "run", Key: scenarioKey}, "started")
+	roles := l.startRoles(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
+	terminated := roles.startCandidate(roles.config, waiting, scenarioKey)
+	roles.awaitWaiters(scenarioKey, 1)
+	awaitAttached(cluster, noFormerSession, scenarioKey)
+	wantStopped := roles.loseCluster()
+	require.NoError(t, terminated.process.Signal(syscall.SIGTERM))
 	d.expect("stopped")
+	wantStopped()
+	require.Zero(t, terminated.awaitExit().ExitCode(), "exit code of the standby")
 	cluster.Eventually("a warning names the endpoint", func(context.Context) bool {
 		return strings.Contains(d.log(), cluster.Nodes[0].APIAddr)
 	})
 	cluster.StartAll()
 	require.Equal(t, uint64(1), d.expect("started").Epoch, "epoch after the outage")
+	roles.wantResumed()
+	roles.wantUnharmed()
 }
 
 // scenarioFrozenNodes pauses each node in turn, and so at some point the one that the client uses. An acquire must
@@ -399,7 +419,7 @@ func scenarioRollback(t *testing.T, l language) {
 
 // scenarioRestoreInPlace restores a backup into a new cluster at the old address. Three holders must end up working in
 // it: one that has learned the old cluster's ID, one that was configured with it, and one that starts during the
-// restore.
+// restore. So must the roles, whose watcher must not take the backup's free key for a held one.
 func scenarioRestoreInPlace(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	status, err := cluster.Dial().Status(t.Context())
@@ -409,15 +429,18 @@ func scenarioRestoreInPlace(t *testing.T, l language) {
 		outputIn(t, ".", exec.CommandContext(t.Context(), cluster.Binary, args...))
 	}
 	backup := filepath.Join(t.TempDir(), "backup")
+	abandon(cluster, rolePrefix+"saved")
 	cli("backup", "save", backup)
+	awaitFree(cluster, rolePrefix+"saved")
 	var holders []*driver
 	for i, env := range [][]string{nil, {"LEASENODE_CLUSTER_ID=" + status.ClusterID}} {
 		holders = append(holders, l.start(t, driverConfig{TTLMs: scenarioTTLMs, env: env}, cluster))
 		holders[i].do(driverRequest{Op: "run", Key: strconv.Itoa(i)}, "started")
 	}
+	roles := l.startRoles(t, driverConfig{TTLMs: scenarioTTLMs}, cluster)
 	awaitAttached(cluster, 0, "0")
 
-	cluster.KillAll()
+	wantStopped := roles.loseCluster()
 	// The node loses its data. The restore is interrupted by a restart after its first step.
 	cluster.Nodes[0].DataDir = t.TempDir()
 	cluster.Start(0)
@@ -435,6 +458,7 @@ func scenarioRestoreInPlace(t *testing.T, l language) {
 			return strings.Contains(d.log(), status.ClusterID)
 		})
 	}
+	wantStopped()
 
 	cli("init", "--restore", backup, "--hold-off", "3s")
 	for i, d := range append(holders, late) {
@@ -442,6 +466,8 @@ func scenarioRestoreInPlace(t *testing.T, l language) {
 			t.Errorf("holder %d got epoch %d, want one of the restored cluster", i, epoch)
 		}
 	}
+	roles.wantRestored()
+	roles.wantUnharmed()
 }
 
 // outputIn runs cmd in dir and returns its stdout.
@@ -478,7 +504,8 @@ func scenarioSilentConnections(t *testing.T, l language) {
 func scenarioSilentWatch(t *testing.T, l language) {
 	cluster := scenarioCluster(t, 1)
 	d, r := l.startRelayed(t, driverConfig{}, cluster)
-	d.do(driverRequest{Op: "watch", Key: scenarioKey}, "synced")
+	d.do(driverRequest{Op: "watch", Prefix: scenarioKey}, "reset")
+	d.expect("synced")
 	r.generation.Add(1)
 	dropped := time.Now()
 	occupy(t, cluster.Dial(), scenarioKey)

@@ -1,6 +1,7 @@
 // The driver of the shared scenarios. The protocol is in clients/driver_test.go.
 
 import { once, setMaxListeners } from 'node:events';
+import { connect } from 'node:net';
 import { createInterface } from 'node:readline';
 import { Client, Holder } from 'leasenode';
 
@@ -11,7 +12,6 @@ const calls = new AbortController();
 setMaxListeners(0, calls.signal);
 const leases = new Map();
 const emit = (event) => console.log(JSON.stringify(event));
-let stopping = false;
 
 const jobs = {
   release: (lease) => lease.release(),
@@ -38,42 +38,71 @@ const operations = {
     emit({ event: 'released', key });
   },
   run: ({ key }) =>
-    holder
-      .run(
-        key,
-        async (signal, lease) => {
-          emit({ event: 'started', key, epoch: String(lease.epoch) });
-          if (!signal.aborted) await once(signal, 'abort');
-          emit({ event: 'stopped', key });
-        },
-        { reacquire: true, signal: calls.signal },
-      )
-      .catch((error) => {
-        if (!stopping) throw error;
-      }),
+    holder.run(
+      key,
+      async (signal, lease) => {
+        emit({ event: 'started', key, epoch: String(lease.epoch) });
+        if (!signal.aborted) await once(signal, 'abort');
+        emit({ event: 'stopped', key });
+      },
+      { reacquire: true, signal: calls.signal },
+    ),
   async job({ key, work, at_least_ms: atLeastMs }) {
     await holder.run(key, (_, lease) => jobs[work]?.(lease), { atLeastMs, signal: calls.signal });
     emit({ event: 'finished', key });
   },
-  async watch({ key }) {
-    for await (const { synced, events } of client.watch({ key, sync: true })) {
+  async watch({ prefix }) {
+    const messages = client.watch({ prefix, sync: true, signal: calls.signal });
+    for await (const { reset, records, synced, events } of messages) {
+      if (reset) emit({ event: 'reset' });
+      for (const { key, epoch } of records) emit({ event: 'listed', key, epoch: String(epoch) });
       if (synced) emit({ event: 'synced' });
-      events.forEach(() => emit({ event: 'changed' }));
+      for (const { event, record } of events) {
+        emit({ event: 'changed', key: record.key, epoch: String(record.epoch), reason: event });
+      }
     }
   },
   return: async () => process.stdin.destroy(),
   cancel: async () => calls.abort(),
   async shutdown() {
-    stopping = true;
     await holder.shutdown({ timeoutMs: config.timeout_ms });
     emit({ event: 'shutdown' });
   },
 };
 
-process.stdin.on('end', () => process.exit());
-createInterface({ input: process.stdin }).on('line', (line) => {
-  const request = JSON.parse(line);
-  operations[request.op](request).catch((error) =>
-    emit({ event: 'error', key: request.key, reason: error.reason ?? error.message }),
-  );
-});
+function serve() {
+  process.stdin.on('end', () => process.exit());
+  createInterface({ input: process.stdin }).on('line', (line) => {
+    const request = JSON.parse(line);
+    operations[request.op](request).catch((error) =>
+      emit({ event: 'error', key: request.key, reason: error.reason ?? error.message }),
+    );
+  });
+}
+
+async function takeStep({ key, epoch }) {
+  const resource = connect(config.candidate.resource_port, '127.0.0.1');
+  resource.write(JSON.stringify({ key, epoch: String(epoch), pid: process.pid }));
+  await once(resource.resume(), 'close');
+}
+
+async function lead(signal, lease) {
+  try {
+    while (!signal.aborted) {
+      lease.check();
+      await takeStep(lease);
+    }
+  } finally {
+    emit({ event: 'stopped', key: lease.key });
+  }
+}
+
+if (config.candidate) {
+  process.on('SIGTERM', () => {
+    emit({ event: 'stopping' });
+    holder.shutdown({ timeoutMs: config.timeout_ms });
+  });
+  await Promise.all(config.candidate.keys.map((key) => holder.run(key, lead, { reacquire: true })));
+} else {
+  serve();
+}
