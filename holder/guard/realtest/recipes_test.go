@@ -202,7 +202,9 @@ func behindAService(t *testing.T, d table, key string) account {
 		var balance int
 		if r.Method == http.MethodGet {
 			balance, err = stored.read(token)
-		} else if _, err = fmt.Fscan(r.Body, &balance); err == nil {
+		} else {
+			_, err = fmt.Fscan(r.Body, &balance)
+			assert.NoError(t, err)
 			err = stored.write(token, balance)
 		}
 		if err != nil {
