@@ -50,7 +50,7 @@ type style string
 const (
 	// waiting work ends only between two steps, and its holder waits for that.
 	waiting style = "waiting"
-	// interrupted work is canceled by its holder, while the step goes on in a thread.
+	// interrupted work runs in a thread. Its holder cancels the task that awaits it, while the step goes on.
 	interrupted style = "interrupted"
 	// supervised work is a command under "leasenode lock", which exits instead of reacquiring its key.
 	supervised style = "lock"
@@ -256,7 +256,7 @@ func (r *roles) loseCluster() (wantStopped func()) {
 		}
 		cancel()
 		finishing.Wait()
-		r.resource.finishAll() // an interrupted step outlives its work
+		r.resource.finishAll() // lock may have killed its command in a step
 	}
 }
 

@@ -8,6 +8,7 @@ import signal
 import socket
 import sys
 from concurrent.futures import ThreadPoolExecutor, as_completed
+from functools import partial
 from typing import Any
 
 import leasenode
@@ -121,17 +122,18 @@ def take_step(lease: leasenode.Lease) -> None:
         resource.recv(1)
 
 
+def lead(lease: leasenode.Lease) -> None:
+    try:
+        while not lease.wait(0):
+            take_step(lease)
+    finally:
+        emit("stopped", key=lease.key)
+
+
 def run_waiting_candidate(keys: list[str]) -> None:
     """Runs each election in a thread."""
     holder = leasenode.Holder(leasenode.Client(timeout=TIMEOUT), **HOLDER_OPTIONS)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
-
-    def lead(lease: leasenode.Lease) -> None:
-        try:
-            while not lease.wait(0):
-                take_step(lease)
-        finally:
-            emit("stopped", key=lease.key)
 
     def elect(key: str) -> None:
         with contextlib.suppress(leasenode.ClosedError):
@@ -150,21 +152,14 @@ def run_waiting_candidate(keys: list[str]) -> None:
 
 
 async def run_interrupted_candidate(keys: list[str]) -> None:
-    """Runs each election in a task, and each step in a thread."""
+    """Runs each election in a task, which awaits the work in a thread."""
     holder = leasenode.Holder(leasenode.Client(timeout=TIMEOUT), **HOLDER_OPTIONS)
     terminated = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, terminated.set)
 
-    async def lead(lease: leasenode.Lease) -> None:
-        try:
-            while True:
-                await asyncio.to_thread(take_step, lease)
-        finally:
-            emit("stopped", key=lease.key)
-
     async def elect(key: str) -> None:
         with contextlib.suppress(leasenode.ClosedError):
-            await holder.run_async(key, lead, reacquire=True)
+            await holder.run_async(key, partial(asyncio.to_thread, lead), reacquire=True)
 
     async with asyncio.TaskGroup() as elections:
         for key in keys:
