@@ -222,15 +222,14 @@ class InterruptionTest(Case):
                 raise StopError from None
 
         def handler_raises(_):
-            def handler(_, frame):
-                if frame.f_globals["__name__"] == "threading":
-                    raise StopError
-                signal.setitimer(signal.ITIMER_REAL, 0.001)
+            def handler(*_):
+                raise StopError
 
-            running = self.start(self.step)
-            self.addCleanup(signal.signal, signal.SIGALRM, signal.signal(signal.SIGALRM, handler))
-            signal.setitimer(signal.ITIMER_REAL, 0.001)
-            running.result()
+            self.start(self.step)
+            self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, handler))
+            # A signal at a random moment could break the Condition, and raise another error.
+            with (finished := threading.Condition()):
+                finished.wait_for(lambda: signal.raise_signal(signal.SIGUSR1))
 
         self.check_blocking(self.assert_kept, ctrl_c, exits, times_out, converts, handler_raises)
 
