@@ -56,7 +56,7 @@ class Lease:
 
     @property
     def epoch(self) -> int:
-        """The fencing token, below 2**63. Send it with each write."""
+        """The fencing token, below 2**63. Send it with each read and write."""
         return self._grant.record.epoch
 
     @property
