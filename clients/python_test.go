@@ -57,8 +57,10 @@ func longParallel(t *testing.T) {
 func TestPython(t *testing.T) {
 	t.Parallel()
 	args := []string{"-m", "unittest", "discover", "-v", "-s", "python/tests"}
-	if testing.Short() { // these use no real clock
-		for _, name := range []string{"EndpointList", "Budget", "SlowResponse", "Clock", "Model", "Renewer", "Session", "Wait"} {
+	if testing.Short() { // these use no real clock, or nothing that can expire
+		for _, name := range []string{
+			"EndpointList", "Budget", "SlowResponse", "Clock", "Model", "Renewer", "Session", "Wait", "Interruption", "Setting",
+		} {
 			args = append(args, "-k", "."+name+"Test.")
 		}
 	}
