@@ -1,7 +1,8 @@
 """Locks and leader election on a leasenode cluster. Start with Client and Holder.
 
 All durations are in seconds. A process can be paused right after it checks its lease, so send
-Lease.epoch with each write, and have the resource reject epochs below the highest it has seen.
+Lease.epoch with each read and write, and have the resource reject epochs below the highest it has
+seen.
 """
 
 # Where to start reading:
