@@ -80,17 +80,20 @@ func (l language) startRoles(t *testing.T, config driverConfig, cluster *cluster
 	r := &roles{t: t, cluster: cluster, config: config, language: l, resource: startResource(t)}
 	abandon(cluster, rolePrefix+"crashed")
 	r.idle = r.start(l, config)
-	r.idle.do(driverRequest{Op: "job", Key: rolePrefix + "job"}, "finished")
+	r.watcher = r.start(l, config)
 	for _, s := range l.styles {
 		e := &election{style: s, key: rolePrefix + string(s)}
 		e.leader = r.startCandidate(config, s, e.key)
-		e.epoch = r.resource.await(e.key).Epoch
-		r.startStandby(e)
 		r.elections = append(r.elections, e)
 	}
+	for _, e := range r.elections {
+		e.epoch = r.resource.await(e.key).Epoch
+	}
+	r.startStandbys(r.elections...)
 
+	// The listing must have neither of these two former owners.
+	r.idle.do(driverRequest{Op: "job", Key: rolePrefix + "job"}, "finished")
 	awaitFree(cluster, rolePrefix+"crashed")
-	r.watcher = r.start(l, config)
 	r.watcher.do(driverRequest{Op: "watch", Prefix: rolePrefix}, "reset")
 	r.owners = map[string]uint64{}
 	r.readListing()
@@ -128,12 +131,16 @@ func (r *roles) startCandidate(config driverConfig, s style, keys ...string) *dr
 	return r.start(l, config)
 }
 
-func (r *roles) startStandby(e *election) {
+func (r *roles) startStandbys(elections ...*election) {
 	r.t.Helper()
-	e.standby = r.startCandidate(r.config, e.style, e.keys()...)
-	r.awaitWaiters(e.key, 1)
-	for _, key := range e.keys() {
-		r.resource.await(key)
+	for _, e := range elections {
+		e.standby = r.startCandidate(r.config, e.style, e.keys()...)
+	}
+	for _, e := range elections {
+		r.awaitWaiters(e.key, 1)
+		for _, key := range e.keys() {
+			r.resource.await(key)
+		}
 	}
 }
 
@@ -183,8 +190,8 @@ func (r *roles) replaceStandbys() {
 		} else {
 			r.terminate(e.standby, e.style, []string{e.secondKey()}, []string{e.key})
 		}
-		r.startStandby(e)
 	}
+	r.startStandbys(r.elections...)
 }
 
 // terminate sends SIGTERM to a candidate that is in a step for each key in led, and is the only one to wait for those
@@ -297,13 +304,13 @@ func (r *roles) awaitLeader(e *election) {
 	switch {
 	case e.style == supervised: // a service manager restarts the lock that has exited
 		e.leader = e.standby
-		r.startStandby(e)
+		r.startStandbys(e)
 	case first.PID == e.standby.process.Pid: // it has both keys, so the former leader must still be able to take over
 		r.awaitWaiters(e.key, 1)
 		r.terminate(e.standby, e.style, e.keys(), nil)
 		e.epoch = r.resource.await(e.key).Epoch
 		require.Greater(r.t, e.epoch, first.Epoch, "epoch of the former leader of "+e.key)
-		r.startStandby(e)
+		r.startStandbys(e)
 	}
 }
 
