@@ -12,10 +12,11 @@ import pathlib
 import queue
 import re
 import signal
+import socket
 import subprocess
 import sys
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, as_completed
 from unittest import mock
 
 import leasenode
@@ -231,7 +232,12 @@ class InterruptionTest(Case):
             with (finished := threading.Condition()):
                 finished.wait_for(lambda: signal.raise_signal(signal.SIGUSR1))
 
-        self.check_blocking(self.assert_kept, ctrl_c, exits, times_out, converts, handler_raises)
+        def awaits_several(_):
+            next(as_completed([self.start(self.step)], timeout=0))
+
+        self.check_blocking(
+            self.assert_kept, ctrl_c, exits, times_out, converts, handler_raises, awaits_several
+        )
 
     def test_cancelled_wait_keeps_the_key(self):
         def step():
@@ -279,9 +285,18 @@ class InterruptionTest(Case):
         def has_closure(lease):
             self.start(lambda: lease.held and self.step())
 
-        def fails_beside_it(lease):
+        def is_in_the_job(lease):
             leases = [lease]
             self.start(lambda: leases[0].check() or self.step())
+
+        def is_in_its_own_thread(lease):
+            threading.Thread(target=self.checked_step, args=(lease,), daemon=True).start()
+            self.stepping.acquire()
+
+        def fails_beside_it(lease):
+            leases = [lease]
+            threading.Thread(target=lambda: leases[0].check() or self.step(), daemon=True).start()
+            self.stepping.acquire()
             raise StopError
 
         def releases_finally(lease):
@@ -290,9 +305,51 @@ class InterruptionTest(Case):
             finally:
                 lease.release()
 
-        self.check_blocking(
-            self.assert_kept, has_argument, has_closure, fails_beside_it, releases_finally
-        )
+        returning = has_argument, has_closure, is_in_the_job, is_in_its_own_thread
+        self.check_blocking(self.assert_kept, *returning, fails_beside_it, releases_finally)
+
+    def test_release_after_an_interruption_keeps_the_key(self):
+        async def main(key, error):
+            lease = await self.holder.acquire_async(key)
+            try:
+                lease.check()
+                self.start(self.step)
+                raise error
+            finally:
+                await lease.release_async()
+
+        for error, verify in [
+            (asyncio.CancelledError, self.assert_kept),
+            (TimeoutError, self.assert_kept),
+            (StopError, self.assert_free),
+        ]:
+            with self.subTest(error=error), self.assertRaises(error):
+                asyncio.run(main(key := next(self.keys), error))
+            verify(key)
+
+    def test_earlier_interruption_frees_the_key(self):
+        def fails(_):
+            raise StopError
+
+        try:
+            raise KeyboardInterrupt
+        except KeyboardInterrupt:
+            self.check_blocking(self.assert_free, fails)
+
+    def test_block_that_changes_threads_frees_the_key(self):
+        """A framework can resume a generator on any thread of its pool."""
+
+        def dependency():
+            with self.holder.lock(self.key) as lease:
+                yield lease
+
+        def finish(lease):
+            lease.check()
+            next(block, None)
+
+        block = dependency()
+        finish(self.threads.submit(next, block).result())
+        self.assert_free(self.key)
 
     def test_block_that_ends_by_itself_frees_the_key(self):
         jobs = queue.SimpleQueue()
@@ -317,6 +374,20 @@ class InterruptionTest(Case):
             lease.check()
             raise StopError
 
+        def socket_times_out(_):
+            ours, theirs = socket.socketpair()
+            with ours, theirs:
+                ours.settimeout(0.001)
+                ours.recv(1)
+
+        def shares_a_pool(lease):
+            pool = ThreadPoolExecutor(1)
+            self.addCleanup(pool.shutdown, wait=False)
+            checked = pool.submit(lease.check)
+            pool.submit(self.step)  # of another block
+            self.stepping.acquire()
+            self.addCleanup(checked.result)  # so that the finished job still exists
+
         async def awaits_a_thread(lease):
             await asyncio.to_thread(lease.check)
 
@@ -326,9 +397,10 @@ class InterruptionTest(Case):
                 await asyncio.sleep(0)
             await way(key, awaits_a_thread)
 
-        self.threads.submit(worker)
+        threading.Thread(target=worker, daemon=True).start()
         self.addCleanup(jobs.put, None)
-        self.check_blocking(self.assert_free, uses_a_pool, uses_a_worker, has_a_watchdog, fails)
+        returning = uses_a_pool, shares_a_pool, uses_a_worker, has_a_watchdog
+        self.check_blocking(self.assert_free, *returning, fails, socket_times_out)
         self.check_async(self.assert_free, awaits_a_thread)
         asyncio.run(cleans_up(self.holder.run_async, self.key))
         self.assert_free(self.key)

@@ -35,14 +35,15 @@ func pythonMutants() []pythonMutant {
 	return []pythonMutant{
 		{"python-frees-key-under-step", "_run.py", "self._may_have_left_step(error):", "False:", signal},
 		{"python-ignores-exit", "_steps.py", "not isinstance(error, Exception)", "False", blocking},
-		{"python-ignores-timeout", "_steps.py", "TimeoutError | ExceptionGroup", "ExceptionGroup", blocking},
+		{"python-ignores-timeout", "_steps.py", "isinstance(error, TimeoutError) and", "False and", blocking},
 		{"python-ignores-converted-error", "_steps.py", "[link.__cause__, link.__context__]", "[]", blocking},
-		{"python-ignores-signal-handler", "_steps.py", `== "threading"`, `== ""`, blocking},
-		{"python-ignores-caught-cancellation", "_run.py", "if was_cancelled or ", "if ", cancelled},
-		{"python-ignores-task-group", "_steps.py", "TimeoutError | ExceptionGroup", "TimeoutError", "test_exception_group_keeps_the_key"},
-		{"python-ignores-running-thread", "_run.py", "is_in_use(self._lease, others)", "False", checked},
-		{"python-ignores-thread-at-error", "_run.py", "error is not None and others", "False", checked},
-		{"python-releases-finally-under-step", "_lease.py", "is_in_use(self, others)", "False", checked},
+		{"python-ignores-signal-handler", "_steps.py", `"threading" in modules`, "False", blocking},
+		{"python-ignores-caught-cancellation", "_run.py", "> self._cancellations_before_run:", "< 0:", cancelled},
+		{"python-ignores-task-group", "_steps.py", "isinstance(error, ExceptionGroup)", "False", "test_exception_group_keeps_the_key"},
+		{"python-ignores-running-thread", "_steps.py", "any(_was_given(f, lease) for f in stack)", "False", checked},
+		{"python-ignores-running-job", "_steps.py", "job.running()", "False", checked},
+		{"python-ignores-thread-at-error", "_steps.py", "errors and others", "False", checked},
+		{"python-releases-finally-under-step", "_lease.py", "self._steps.may_be_running(self, error)", "False", checked},
 		{
 			"python-ignores-second-interruption", "_core.py", "if claim.block_thread and", "if False and",
 			"test_second_interruption_anywhere_keeps_the_key",
@@ -54,7 +55,7 @@ func pythonMutants() []pythonMutant {
 		{"python-reacquires-under-step", "_core.py", "keep_until - now()) > 0", "keep_until - now()) > math.inf", reacquire},
 		{"python-resumes-previous-run", "_run.py", "_run_has_ended = True", "_run_has_ended = False", reacquire},
 		{"python-keeps-key-without-threads", "_exit.py", "return has_threads or", "return True or", signal},
-		{"python-keeps-key-for-idle-worker", "_run.py", "is_in_use(self._lease, others)", "bool(others)", normal},
+		{"python-keeps-key-for-idle-worker", "_steps.py", "job.running()", "True", normal},
 	}
 }
 

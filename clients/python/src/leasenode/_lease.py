@@ -11,7 +11,6 @@ background thread, and runtime.call runs a function there. A `with` statement ta
 grant.fence() returns None while the lease is held, and otherwise the error that says why it is not.
 """
 
-import _thread
 import asyncio
 import contextlib
 import math
@@ -28,7 +27,7 @@ from ._core import Core
 from ._errors import ClosedError, FencedError, require
 from ._grant import EXPIRED, RELEASED, Grant
 from ._run import Run
-from ._steps import is_in_use
+from ._steps import Steps
 
 
 class Lease:
@@ -45,7 +44,7 @@ class Lease:
         self._grant = grant
         # With reacquire, the grant can outlive a run of the work. Each run has a Lease of its own.
         self._run_has_ended = False
-        self._checking_threads: set[int] = set()  # those that have asked whether it is held
+        self._steps = Steps()
 
     def __repr__(self) -> str:
         return f"Lease(key={self.key!r}, epoch={self.epoch}, held={self.held})"
@@ -143,7 +142,7 @@ class Lease:
 
     def _fence(self) -> FencedError | None:
         # This comes first, so that a block that ends now knows of every check that has passed.
-        self._checking_threads.add(_thread.get_ident())
+        self._steps.note_check(self._claim.block_thread)
         fence = self._grant.fence()
         if self._run_has_ended and not fence:
             detail = f"{self.key!r} is not held at epoch {self.epoch}: its work has ended"
@@ -154,8 +153,8 @@ class Lease:
         """Fences the lease for its release."""
         self._grant.end(RELEASED, "it was released")
         # A finally clause also runs after an interruption, when the work has not stopped.
-        others = self._checking_threads - {_thread.get_ident()}
-        if sys.exception() is not None and is_in_use(self, others):
+        error = sys.exception()
+        if error is not None and self._steps.may_be_running(self, error):
             self._grant.keep_for(self._claim.options.timing.margin)
 
     def _check_renewable(self) -> None:

@@ -23,7 +23,6 @@ from ._errors import ClosedError, FencedError
 from ._exit import work_may_be_running
 from ._grant import RELEASED
 from ._hard_deadline import HardDeadline
-from ._steps import is_in_use, is_interruption
 
 if TYPE_CHECKING:
     from ._lease import Lease
@@ -86,14 +85,9 @@ class Run:
         self._lease._claim.block_thread = 0
 
     def _may_have_left_step(self, error: BaseException | None) -> bool:
-        was_cancelled = self._cancellations() > self._cancellations_before_run  # even if caught
-        if was_cancelled or is_interruption(error):
+        if self._cancellations() > self._cancellations_before_run:  # even if it was caught
             return work_may_be_running(self._thread)
-        # The block has ended by itself, so only the threads that have checked its lease count.
-        others = self._lease._checking_threads - {self._thread}
-        if error is not None and others:  # as from asyncio.gather, which does not wait for the rest
-            return work_may_be_running(self._thread)
-        return is_in_use(self._lease, others)
+        return self._lease._steps.may_be_running(self._lease, error, self._thread)
 
     def _cancellations(self) -> int:
         return self._task.cancelling() if self._task else 0

@@ -11,30 +11,80 @@ The key must then stay taken for one margin, as it does at a deadline. Threads a
 _thread.get_ident(), for which a greenlet of gevent or eventlet is a thread too.
 """
 
+import _thread
 import sys
 import traceback
+import weakref
 from collections.abc import Iterator
+from concurrent.futures import Future
 from types import FrameType
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
+
+from ._exit import work_may_be_running
 
 if TYPE_CHECKING:
     from ._lease import Lease
 
 
-def is_interruption(error: BaseException | None) -> bool:
-    """Reports whether error, or one that has led to it, can have cut a wait short."""
-    return any(map(_cuts_wait_short, _chain(error)))
+class Steps:
+    """Notes which threads check one Lease. It is safe for concurrent use."""
+
+    def __init__(self) -> None:
+        # For each of those threads, the job of a ThreadPoolExecutor in which it has last checked.
+        self._jobs: dict[int, weakref.ref[Future[Any]] | None] = {}
+        # The application was handling this as it got the lease, so it has interrupted no step.
+        self._earlier_error = sys.exception()
+
+    def note_check(self, block_thread: int) -> None:
+        thread = _thread.get_ident()
+        if thread != block_thread:
+            self._jobs[thread] = _current_job()
+
+    def may_be_running(self, lease: "Lease", error: BaseException | None, thread: int = 0) -> bool:
+        """Judges work that has ended with error. It ran on the caller's thread, or began on that."""
+        errors = list(self._chain(error))
+        if any(map(_cuts_wait_short, errors)):
+            return work_may_be_running(thread)
+        # The work has ended by itself, so only the threads that have checked its lease count.
+        others = self._jobs.copy().keys() - {thread, _thread.get_ident()}
+        if errors and others:  # as from asyncio.gather, which does not wait for the rest
+            return work_may_be_running(thread)
+        innermost = sys._current_frames() if others else {}
+        return any(self._uses(lease, t, innermost[t]) for t in others & innermost.keys())
+
+    def _chain(self, error: BaseException | None) -> Iterator[BaseException]:
+        """Yields error, and those that have led to it."""
+        pending = [error]
+        seen = {id(self._earlier_error)}  # a chain can be circular
+        while pending:
+            link = pending.pop()
+            if link is not None and id(link) not in seen:
+                seen.add(id(link))
+                yield link
+                pending += [link.__cause__, link.__context__]
+
+    def _uses(self, lease: "Lease", thread: int, innermost: FrameType) -> bool:
+        """Reports whether a thread is still in the job that checked, or a function with the lease.
+
+        That is false for an idle worker, and for a thread that sleeps in lease.wait.
+        """
+        stack = [frame for frame, _ in traceback.walk_stack(innermost)]
+        if any(frame.f_code is type(lease).wait.__code__ for frame in stack):
+            return False
+        reference = self._jobs[thread]
+        job = reference() if reference else None
+        return (job is not None and job.running()) or any(_was_given(f, lease) for f in stack)
 
 
-def _chain(error: BaseException | None) -> Iterator[BaseException]:
-    pending = [error]
-    seen = set()  # a chain can be circular
-    while pending:
-        link = pending.pop()
-        if link is not None and id(link) not in seen:
-            seen.add(id(link))
-            yield link
-            pending += [link.__cause__, link.__context__]
+def _current_job() -> "weakref.ref[Future[Any]] | None":
+    """Returns the future of the caller's job, if a ThreadPoolExecutor runs it."""
+    frame: FrameType | None = sys._getframe()
+    while frame:
+        if frame.f_code.co_qualname == "_WorkItem.run":
+            future = getattr(frame.f_locals.get("self"), "future", None)
+            return weakref.ref(future) if isinstance(future, Future) else None
+        frame = frame.f_back
+    return None
 
 
 def _cuts_wait_short(error: BaseException) -> bool:
@@ -42,27 +92,15 @@ def _cuts_wait_short(error: BaseException) -> bool:
     if not isinstance(error, Exception):
         return True
     # A TaskGroup has cancelled its other tasks before it raises a group.
-    if isinstance(error, TimeoutError | ExceptionGroup):
+    if isinstance(error, ExceptionGroup):
+        return True
+    modules = [f.f_globals.get("__name__") for f, _ in traceback.walk_tb(error.__traceback__)]
+    # A socket's timeout leaves nothing running. Unlike that of most waits, it has a message.
+    from_wait = not error.args or modules[-1:] == [Future.__module__]
+    if isinstance(error, TimeoutError) and from_wait:
         return True
     # A signal handler can raise any exception into a wait for a thread, a future or a queue.
-    frames = traceback.walk_tb(error.__traceback__)
-    return any(frame.f_globals.get("__name__") == "threading" for frame, _ in frames)
-
-
-def is_in_use(lease: "Lease", threads: set[int]) -> bool:
-    """Reports whether one of the threads is still in a function that was given the lease.
-
-    That is false for an idle worker of a pool, and for a thread that sleeps in lease.wait.
-    """
-    if not threads:
-        return False
-    innermost = sys._current_frames()
-    for thread in threads & innermost.keys():
-        stack = [frame for frame, _ in traceback.walk_stack(innermost[thread])]
-        sleeps = any(frame.f_code is type(lease).wait.__code__ for frame in stack)
-        if not sleeps and any(_was_given(frame, lease) for frame in stack):
-            return True
-    return False
+    return "threading" in modules
 
 
 def _was_given(frame: FrameType, lease: "Lease") -> bool:
