@@ -326,6 +326,10 @@ func TestStaleTransactionsOfALostOwnerEndInPostgreSQL(t *testing.T) {
 		require.ErrorAs(t, former.commit(t), new(*guard.StaleError), "%s: a check that has not waited gets the usual error", name)
 	}
 
+	t.Run("long statement that has not waited", func(t *testing.T) {
+		blue.session(t, "SELECT leasenode_check('long', 2)",
+			`DO $$ BEGIN PERFORM pg_sleep(1.1), leasenode_check('long', 1); RAISE 'passed'; EXCEPTION WHEN SQLSTATE 'LN001' THEN END $$`)
+	})
 	t.Run("role that may end no session", func(t *testing.T) {
 		name := admin.newDatabase(t, admin.dialect.Schema(), "GRANT ALL ON leasenode_guard TO blue, green", revokeTerminate)
 		results := make(chan error, 4)

@@ -10,6 +10,7 @@ DECLARE
   space CONSTANT integer := hashtext('leasenode_guard'::regclass::oid || token_key);
   turn CONSTANT integer := hashtext(token_key || token_epoch);
   queue CONSTANT integer := hashtext(token_key || '/');
+  began CONSTANT timestamptz := clock_timestamp();
   newest bigint;
   seqscan text;
   began_before timestamptz;
@@ -65,7 +66,7 @@ BEGIN
     PERFORM set_config('leasenode.return_epoch', 'off', true);
   ELSIF newest > token_epoch THEN
     -- The error would cancel any limit that is set here. After a long wait, the owner may be lost, and never roll back.
-    IF clock_timestamp() > statement_timestamp() + interval '1 second' THEN
+    IF clock_timestamp() > began + interval '1 second' THEN
       BEGIN
         PERFORM pg_terminate_backend(pg_backend_pid());
       EXCEPTION WHEN insufficient_privilege THEN
