@@ -131,7 +131,7 @@ func (a *accounts) read(token uint64) (balance int, ok bool) {
 
 // write simulates
 //
-//	UPDATE accounts SET balance = $1 WHERE id = $3 AND token = $2
+//	UPDATE accounts SET balance = $1 WHERE token = $2 AND id = $3
 //
 // and reports whether a row was affected.
 func (a *accounts) write(balance int, token uint64) (ok bool) {

@@ -185,6 +185,8 @@ func inOneRow(t *testing.T, d table, key string) account {
 		}
 	}
 	statements := blocks[0]
+	// Some drivers of SQLite number the parameters in the order of their appearance.
+	require.Regexp(t, `^[^$]*\$1[^$]*\$2[^$]*\$1[^$]*\$1[^$]*\$2[^$]*\$3[^$]*$`, strings.Join(statements, " "))
 	return account{
 		read: func(token guard.Token) (balance int, err error) {
 			err = d.db.QueryRowContext(t.Context(), statements[0], token.Epoch, key).Scan(&balance)
