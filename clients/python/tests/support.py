@@ -172,7 +172,7 @@ class Case(unittest.TestCase):
         self.proxy.intercept = Exchange.forward
         self.proxy.seen = []
         self.proxy.target = URL
-        self.threads.submit(self.proxy.serve_forever, 0.02)
+        threading.Thread(target=self.proxy.serve_forever, args=(0.02,)).start()
         self.addCleanup(self.proxy.server_close)
         self.addCleanup(self.proxy.shutdown)
         self.proxy_url = f"http://127.0.0.1:{self.proxy.server_port}"

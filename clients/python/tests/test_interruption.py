@@ -25,7 +25,8 @@ from support import TTL, URL, WAIT_TIMEOUT, Case, eventually
 MARGIN = TTL / 5
 
 PRELUDE = f"""
-import asyncio, contextlib, signal, sys, threading, time, leasenode
+import asyncio, contextlib, queue, signal, sys, threading, time, leasenode
+from concurrent.futures import ThreadPoolExecutor
 leasenode._core.RELEASE_TIMEOUT = {WAIT_TIMEOUT}
 key = sys.argv[2]
 holder = leasenode.Holder(leasenode.Client(sys.argv[1], timeout={WAIT_TIMEOUT}), ttl={TTL})
@@ -232,12 +233,14 @@ class InterruptionTest(Case):
             with (finished := threading.Condition()):
                 finished.wait_for(lambda: signal.raise_signal(signal.SIGUSR1))
 
+        def has_timed_out(_):
+            raise TimeoutError
+
         def awaits_several(_):
             next(as_completed([self.start(self.step)], timeout=0))
 
-        self.check_blocking(
-            self.assert_kept, ctrl_c, exits, times_out, converts, handler_raises, awaits_several
-        )
+        timeouts = times_out, has_timed_out, awaits_several
+        self.check_blocking(self.assert_kept, ctrl_c, exits, *timeouts, converts, handler_raises)
 
     def test_cancelled_wait_keeps_the_key(self):
         def step():
@@ -308,12 +311,29 @@ class InterruptionTest(Case):
         returning = has_argument, has_closure, is_in_the_job, is_in_its_own_thread
         self.check_blocking(self.assert_kept, *returning, fails_beside_it, releases_finally)
 
+    def test_error_of_one_job_keeps_the_key_for_the_others(self):
+        def fail():
+            raise StopError
+
+        def reads_futures(_):
+            self.start(self.step)
+            self.threads.submit(fail).result()
+
+        async def gathers(_):
+            async def fail_async():
+                fail()
+
+            await asyncio.gather(asyncio.wrap_future(self.start(self.step)), fail_async())
+
+        self.check_blocking(self.assert_kept, reads_futures)
+        self.check_async(self.assert_kept, gathers)
+
     def test_release_after_an_interruption_keeps_the_key(self):
         async def main(key, error):
             lease = await self.holder.acquire_async(key)
             try:
                 lease.check()
-                self.start(self.step)
+                threading.Thread(target=self.step, daemon=True).start()
                 raise error
             finally:
                 await lease.release_async()
@@ -502,10 +522,22 @@ class InterruptionTest(Case):
                 child.communicate()
                 verdicts[threads](key)
 
-    def test_readme_ends_a_standby_beside_a_leader(self):
+    def readme_elections(self):
         readme = pathlib.Path(__file__).parents[1].joinpath("README.md").read_text("utf-8")
         section = readme.partition("\n## Shut down\n")[2].partition("\n## ")[0]
         _, threads, tasks = re.findall(r"```python\n(.*?)```", section, re.DOTALL)
+        return threads, tasks
+
+    def test_readme_exits_if_an_election_fails(self):
+        for program in self.readme_elections():
+            program = program.replace('"dispatcher", "reporter"', repr((next(self.keys), "")))
+            command = [sys.executable, "-c", PRELUDE + LEAD + program, URL, self.key]
+            done = subprocess.run(command, capture_output=True, text=True, check=False)
+            self.assertEqual(done.returncode, 1, done.stderr)
+            self.assertIn("INVALID", done.stderr)
+
+    def test_readme_ends_a_standby_beside_a_leader(self):
+        threads, tasks = self.readme_elections()
         for program, verify in (threads, self.assert_free), (tasks, self.assert_kept):
             key = next(self.keys)
             standby = self.rival.acquire(key + "/standby").key

@@ -41,7 +41,11 @@ func pythonMutants() []pythonMutant {
 		{"python-ignores-caught-cancellation", "_run.py", "> self._cancellations_before_run:", "< 0:", cancelled},
 		{"python-ignores-task-group", "_steps.py", "isinstance(error, ExceptionGroup)", "False", "test_exception_group_keeps_the_key"},
 		{"python-ignores-running-thread", "_steps.py", "any(_was_given(f, lease) for f in stack)", "False", checked},
-		{"python-ignores-running-job", "_steps.py", "job.running()", "False", checked},
+		{"python-ignores-running-job", "_steps.py", "job is not None and job.running()", "False", checked},
+		{
+			"python-ignores-sibling-job", "_steps.py", "and _is_any_job_running(own)", "and False",
+			"test_error_of_one_job_keeps_the_key_for_the_others",
+		},
 		{"python-ignores-thread-at-error", "_steps.py", "errors and others", "False", checked},
 		{"python-releases-finally-under-step", "_lease.py", "self._steps.may_be_running(self, error)", "False", checked},
 		{
@@ -55,7 +59,7 @@ func pythonMutants() []pythonMutant {
 		{"python-reacquires-under-step", "_core.py", "keep_until - now()) > 0", "keep_until - now()) > math.inf", reacquire},
 		{"python-resumes-previous-run", "_run.py", "_run_has_ended = True", "_run_has_ended = False", reacquire},
 		{"python-keeps-key-without-threads", "_exit.py", "return has_threads or", "return True or", signal},
-		{"python-keeps-key-for-idle-worker", "_steps.py", "job.running()", "True", normal},
+		{"python-keeps-key-for-idle-worker", "_steps.py", "job is not None and job.running()", "job is not None", normal},
 	}
 }
 

@@ -12,6 +12,7 @@ _thread.get_ident(), for which a greenlet of gevent or eventlet is a thread too.
 """
 
 import _thread
+import asyncio
 import sys
 import traceback
 import weakref
@@ -38,16 +39,20 @@ class Steps:
     def note_check(self, block_thread: int) -> None:
         thread = _thread.get_ident()
         if thread != block_thread:
-            self._jobs[thread] = _current_job()
+            job = _job_of(sys._getframe())
+            self._jobs[thread] = weakref.ref(job) if job else None
 
     def may_be_running(self, lease: "Lease", error: BaseException | None, thread: int = 0) -> bool:
         """Judges work that has ended with error. It ran on the caller's thread, or began on that."""
         errors = list(self._chain(error))
         if any(map(_cuts_wait_short, errors)):
             return work_may_be_running(thread)
+        own = {thread, _thread.get_ident()}
+        if any(map(_may_come_from_a_sibling, errors)) and _is_any_job_running(own):
+            return True
         # The work has ended by itself, so only the threads that have checked its lease count.
-        others = self._jobs.copy().keys() - {thread, _thread.get_ident()}
-        if errors and others:  # as from asyncio.gather, which does not wait for the rest
+        others = self._jobs.copy().keys() - own
+        if errors and others:
             return work_may_be_running(thread)
         innermost = sys._current_frames() if others else {}
         return any(self._uses(lease, t, innermost[t]) for t in others & innermost.keys())
@@ -76,15 +81,31 @@ class Steps:
         return (job is not None and job.running()) or any(_was_given(f, lease) for f in stack)
 
 
-def _current_job() -> "weakref.ref[Future[Any]] | None":
-    """Returns the future of the caller's job, if a ThreadPoolExecutor runs it."""
-    frame: FrameType | None = sys._getframe()
+def _job_of(frame: FrameType | None) -> Future[Any] | None:
+    """Returns the future of the job that frame belongs to, if a ThreadPoolExecutor runs it."""
     while frame:
         if frame.f_code.co_qualname == "_WorkItem.run":
             future = getattr(frame.f_locals.get("self"), "future", None)
-            return weakref.ref(future) if isinstance(future, Future) else None
+            return future if isinstance(future, Future) else None
         frame = frame.f_back
     return None
+
+
+def _is_any_job_running(ignored_threads: set[int]) -> bool:
+    frames = sys._current_frames()
+    jobs = (_job_of(frames[thread]) for thread in frames.keys() - ignored_threads)
+    return any(job and job.running() for job in jobs)
+
+
+def _modules(error: BaseException) -> list[str]:
+    """Returns the modules that error has passed through, ending with the one that has raised it."""
+    frames = traceback.walk_tb(error.__traceback__)
+    return [frame.f_globals.get("__name__", "") for frame, _ in frames]
+
+
+def _may_come_from_a_sibling(error: BaseException) -> bool:
+    """asyncio.gather and a loop over futures raise the first error, while the other jobs go on."""
+    return asyncio._get_running_loop() is not None or Future.__module__ in _modules(error)
 
 
 def _cuts_wait_short(error: BaseException) -> bool:
@@ -94,7 +115,7 @@ def _cuts_wait_short(error: BaseException) -> bool:
     # A TaskGroup has cancelled its other tasks before it raises a group.
     if isinstance(error, ExceptionGroup):
         return True
-    modules = [f.f_globals.get("__name__") for f, _ in traceback.walk_tb(error.__traceback__)]
+    modules = _modules(error)
     # A socket's timeout leaves nothing running. Unlike that of most waits, it has a message.
     from_wait = not error.args or modules[-1:] == [Future.__module__]
     if isinstance(error, TimeoutError) and from_wait:
