@@ -116,8 +116,12 @@ func (h *holders) startPython(ctx context.Context, login credentials) {
 		h.t.Fatalf("%v: %s", err, python)
 	}
 	cmd := exec.CommandContext(ctx, strings.TrimSpace(string(python)), "-Bc", pythonHolder, fmt.Sprint(ttl.Seconds()))
-	cmd.Env = append(os.Environ(), "PYTHONPATH="+repository+"/clients/python/src",
-		"LEASENODE_ENDPOINTS="+h.t.endpoint(), "LEASENODE_TLS_CA="+login.ca, "LEASENODE_TOKEN_FILE="+login.token)
+	cmd.Env = append(os.Environ(), "PYTHONPATH="+repository+"/clients/python/src", "LEASENODE_ENDPOINTS="+h.t.endpoint())
+	for name, path := range map[string]string{"LEASENODE_TLS_CA": login.ca, "LEASENODE_TOKEN_FILE": login.token} {
+		if path != "" { // an empty variable is an error
+			cmd.Env = append(cmd.Env, name+"="+path)
+		}
+	}
 	cmd.Stderr = h.t.Output()
 	out, err := cmd.StdoutPipe()
 	h.t.check(err)
