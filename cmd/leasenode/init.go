@@ -38,8 +38,8 @@ with the same flags. If a node belongs to another cluster or is joining one, not
 changes.
 
 Epochs start above the current time in microseconds, and so above those of an earlier
-cluster. The new cluster grants leases immediately, so only fencing stops an earlier one's
-holders. Use "leasenode member replace" for a lost disk.
+cluster, unless they were ahead of the clock. The new cluster grants leases immediately, so
+only fencing stops an earlier one's holders. Use "leasenode member replace" for a lost disk.
 
 Use --restore to replace a lost cluster, after stopping all of its nodes. The new cluster
 grants nothing until the backup is restored and the hold-off has ended, even if init is
