@@ -73,7 +73,9 @@ function rotating(t, next, { stale, served }) {
       : Response.json(failure('UNAUTHENTICATED'), { status: 401 });
   };
   // A slow read of the file would otherwise time out, and yield the previous token.
-  t.mock.method(realTime, 'setTimeout', (callback, ms) => ms < 250 && setTimeout(callback, ms));
+  // And an overlapping poll could read the old token, because this rotation takes no time.
+  const setTimer = (callback, ms) => rotated && ms < 250 && setTimeout(callback, ms);
+  t.mock.method(realTime, 'setTimeout', setTimer);
   return new Client(['a:1'], { fetch, tokenFile });
 }
 
