@@ -27,21 +27,27 @@ func delayingMachine(t *testing.T, records, delayedBytes int) *machine {
 	return m
 }
 
-// drawChange returns a mutation of one of 300 keys, which differ in length. current is the state before it.
+// drawChange returns a mutation of one of 300 keys, which differ in length. Half are for four hot keys, which change
+// several times between two flushes. current is the state before it.
 func drawChange(r *rand.Rand, current *machine, session lease.SessionID) protocol.Mutation {
-	i := r.IntN(300)
+	i := r.IntN([]int{4, 300}[r.IntN(2)])
 	key := hashedKey(i) + strings.Repeat("k", i%7*i%200)
 	epoch := current.get(key).Record.Epoch
-	switch r.IntN(6) {
-	case 0:
+	switch r.IntN(12) {
+	case 0, 1, 2:
 		return release(key, "x", epoch)
-	case 1:
-		return retire(key, lease.RetireFree, "")
-	case 2:
+	case 3:
+		return retire(key, []lease.Mode{lease.RetireFree, lease.RetireWithFloor}[r.IntN(2)], "")
+	case 4:
 		return inSession(session, renew(key, "x", epoch, time.Hour))
+	case 5:
+		return renew(key, "x", epoch, time.Hour)
+	case 6:
+		return []protocol.Mutation{forget(key, "x", epoch), evict(key, epoch, lease.EvictAtEnd, ""), evict(key, epoch, lease.EvictNow, "")}[r.IntN(3)]
 	}
-	m := acquire(key, "x", "", time.Hour)
-	m.Attributes = map[string]string{"a": strings.Repeat("v", 1<<r.IntN(12))}
+	m := acquire(key, "x", "", []time.Duration{time.Second, time.Hour}[r.IntN(2)])
+	// A third of the records are too large to be delayed, and a third are near that size.
+	m.Attributes = map[string]string{"a": strings.Repeat("v", []int{1 << r.IntN(10), 1700 + r.IntN(400), 2100 + r.IntN(1000)}[r.IntN(3)])}
 	m.Quota = &protocol.PrefixQuota{Prefix: key[:3+r.IntN(2)], Keys: uint64(3 + r.IntN(100))}
 	return m
 }
@@ -49,7 +55,9 @@ func drawChange(r *rand.Rand, current *machine, session lease.SessionID) protoco
 // One machine writes every row with its flush, and the other delays many. Nothing may tell them apart, also after both
 // have restored a snapshot over rows that were delayed.
 func TestDelayedRowsChangeNoResult(t *testing.T) {
-	r := rand.New(rand.NewPCG(1, 2))
+	seed := rand.Uint64()
+	t.Log("seed", seed)
+	r := rand.New(rand.NewPCG(seed, 2))
 	prompt, delaying := delayingMachine(t, 1, 1), delayingMachine(t, 16, 20<<10)
 	both := func(name string, call func(*machine) (any, error)) {
 		want, err := call(prompt)
@@ -64,33 +72,49 @@ func TestDelayedRowsChangeNoResult(t *testing.T) {
 	const session = 1
 	apply(openSession("x", time.Hour))
 
-	var earlier []byte
+	earlier := prompt.snapshot()
+	var key string
+	// These may flush. So only one follows a round of changes, and each takes its turn at finding them in the buffer.
+	flushing := []struct {
+		name string
+		call func(*machine) (any, error)
+	}{
+		{"list", func(m *machine) (any, error) { return m.List(query.List{Prefix: key[:2], After: key, Limit: 30}) }},
+		{"idle", func(m *machine) (any, error) { return m.Idle(query.Idle{Now: instant(0), MaxExamined: 200}) }},
+		{"history", func(m *machine) (any, error) { return m.history("", 40), nil }},
+		{"history of a key", func(m *machine) (any, error) { return m.history(key, 40), nil }},
+		{"sessions", func(m *machine) (any, error) { return m.Sessions(lease.SessionsRequest{}) }},
+		{"verify", func(m *machine) (any, error) { return m.Verify() }},
+		{"integrity", func(m *machine) (any, error) { return nil, m.CheckIntegrity(t.Context()) }},
+		{"backup", func(m *machine) (any, error) { return m.backup(), nil }},
+		{"snapshot", func(m *machine) (any, error) { return m.snapshot(), nil }},
+	}
 	mostDelayed := 0
-	for round := range 400 {
-		changes := mutationsFor(1<<r.IntN(5), func(int) protocol.Mutation { return drawChange(r, prompt, session) })
+	for round := range 600 {
+		changes := mutationsFor(1<<r.IntN(4), func(int) protocol.Mutation { return drawChange(r, prompt, session) })
 		apply(changes...)
+		both("wait", func(m *machine) (any, error) { m.since += 100 * time.Millisecond; return nil, nil })
 		mostDelayed = max(mostDelayed, delaying.Uncommitted())
-		key := drawChange(r, prompt, session).Key
+		key = drawChange(r, prompt, session).Key
 		for _, c := range append(changes, protocol.Mutation{Key: key}) {
 			both("get", func(m *machine) (any, error) { return m.Get(c.Key) })
+			both("dry run", func(m *machine) (any, error) { return m.DryRun(release(c.Key, "x", c.Epoch)) })
 		}
 		both("attached", func(m *machine) (any, error) { return m.attachedKeys(session), nil })
-		if round%10 != 0 { // the other reads flush
-			continue
-		}
-		both("list", func(m *machine) (any, error) { return m.List(query.List{Prefix: key[:2], After: key, Limit: 30}) })
-		both("idle", func(m *machine) (any, error) { return m.Idle(query.Idle{Now: instant(0), MaxExamined: 200}) })
-		both("history", func(m *machine) (any, error) { return m.history("", 40), nil })
-		both("verify", func(m *machine) (any, error) { return m.Verify() })
-		both("snapshot", func(m *machine) (any, error) { return m.snapshot(), nil })
-		switch round {
-		case 50:
+		both("quotas", func(m *machine) (any, error) { return m.QuotaKeys(), nil })
+		switch {
+		case round == 50:
 			earlier = prompt.snapshot()
-		case 100:
-			require.Positive(t, delaying.Uncommitted())
+		case round >= 100 && earlier != nil && delaying.Uncommitted() > 0:
 			both("restore", func(m *machine) (any, error) { return nil, m.restore(earlier) })
+			earlier = nil
+		case round%7 == 0:
+			next := flushing[round/7%len(flushing)]
+			both(next.name, next.call)
 		}
 	}
+	both("final snapshot", func(m *machine) (any, error) { return m.snapshot(), nil })
+	require.Nil(t, earlier, "no restore has met a delayed row")
 	require.Greater(t, mostDelayed, 20)
 }
 

@@ -15,7 +15,8 @@ type row struct {
 
 func (r row) exists() bool { return r.value != nil }
 
-// newRows returns an empty set of rows, which is safe for concurrent use.
+// newRows returns an empty set of rows, which is safe for concurrent use. Its lock is not reentrant, and a loop over
+// the rows holds it. So a read inside the writer's loop would deadlock as soon as a reader waits to copy the tree.
 func newRows() tree[row] {
 	return btree.NewBTreeGOptions(func(a, b row) bool { return a.key < b.key }, btree.Options{Degree: 16})
 }

@@ -13,6 +13,7 @@ func delayedRows() []Mutant {
 			{"scan-skips-delayed-rows", "readtx.go", "concrete(rows).Copy()", "newRows(); _ = rows"},
 			{"get-skips-delayed-record", "appliedview.go", "records.Set(r)", "_ = r"},
 			{"restore-keeps-delayed-rows", "appliedview.go", "\tv.delayed = newDelayedRows()\n", ""},
+			{"shrunk-record-stays-urgent", "delayed.go", "d.urgent[bucket].Delete(r)", "_ = r"},
 			{"due-deletion-not-written", "writebuffer.go", "range rows {\n", "range rows {\nif !r.exists() { continue }\n"},
 		}),
 		guardsOf(pkg, "TestLargeRowsAndDeletionsAreNotDelayed", "no delayed row slows down a flush or a scan", []guard{
