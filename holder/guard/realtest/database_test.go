@@ -17,6 +17,7 @@ import (
 	_ "modernc.org/sqlite"
 
 	"github.com/leasenode/leasenode/holder/guard/sqlguard"
+	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 // database is a running database with the test tables.
@@ -38,7 +39,13 @@ func databases() map[string]func(testing.TB) database {
 	return map[string]func(testing.TB) database{"PostgreSQL": patientPostgreSQL, "MySQL": mySQL, "SQLite": sqLite}
 }
 
+// postgreSQL leaves its test to "make test-full", because most depend on the guard's time limits.
 func postgreSQL(t testing.TB) database {
+	testsize.Full(t, "depends on real time")
+	return startPostgreSQL(t)
+}
+
+func startPostgreSQL(t testing.TB) database {
 	path := findBinary(t, "postgres", "/usr/lib/postgresql/*/bin")
 	s := newServer(t)
 	data := filepath.Join(s.dir, "data")
@@ -115,6 +122,7 @@ func (d database) behindPgBouncer(t testing.TB) database {
 
 // mySQL starts the first mysqld on PATH, which can be Oracle's or MariaDB's.
 func mySQL(t testing.TB) database {
+	testsize.Full(t, "starts a database server")
 	path := findBinary(t, "mysqld", "/usr/sbin")
 	s := newServer(t)
 	s.as = nil // the binary can be in a home directory; --user lets it run as root

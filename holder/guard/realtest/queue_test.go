@@ -70,7 +70,7 @@ func (d database) newQueue(t *testing.T) *queue {
 
 // check runs statement in tx, and returns the key's highest epoch.
 func (q *queue) check(tx *sql.Tx, statement string, epoch int64) (newest int64) {
-	newest, err := newestEpoch(tx.QueryRowContext(q.t.Context(), statement, q.key, epoch))
+	newest, err := newestEpoch(q.t.Context(), tx, statement, q.key, epoch)
 	assert.NoError(q.t, err)
 	return newest
 }
@@ -90,7 +90,7 @@ func (q *queue) join(statement string, epoch int64, then func(tx *sql.Tx, newest
 // awaitWaiting returns once want sessions with the application_name name are waiting for a lock.
 func (d database) awaitWaiting(t *testing.T, name string, want int) {
 	observer := d.session(t)
-	polltest.Eventually(t, idleLimit, "the transactions wait", func() bool {
+	polltest.Eventually(t, polltest.Limit(), "the transactions wait", func() bool {
 		const query = "SELECT count(*) FROM pg_stat_activity WHERE application_name = $1 AND wait_event_type = 'Lock'"
 		var n int
 		require.NoError(t, observer.QueryRowContext(t.Context(), query, name).Scan(&n))

@@ -38,7 +38,7 @@ func TestSchemaInPostgreSQL(t *testing.T) {
 		defer prepared.Close()
 		_, err = prepared.ExecContext(t.Context())
 		require.NoError(t, err)
-		newest, err := newestEpoch(d.session(t).QueryRowContext(t.Context(), callFunction, "a", 6))
+		newest, err := newestEpoch(t.Context(), d.session(t), callFunction, "a", 6)
 		require.NoError(t, err)
 		require.EqualValues(t, 7, newest)
 	})

@@ -13,15 +13,12 @@ import (
 	"syscall"
 	"testing"
 	"time"
-
-	"github.com/leasenode/leasenode/internal/test/testsize"
 )
 
 // findBinary looks for name on PATH, and then in the last directory that matches a pattern. It
 // skips the test if there is none.
 func findBinary(t testing.TB, name string, patterns ...string) string {
 	t.Helper()
-	testsize.Full(t, "starts a database server")
 	if path, err := exec.LookPath(name); err == nil {
 		path, err = filepath.EvalSymlinks(path)
 		if err == nil {

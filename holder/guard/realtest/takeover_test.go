@@ -30,7 +30,7 @@ type checker func(context.Context, *sql.Tx, guard.Token) error
 
 func checkWith(statement string) checker {
 	return func(ctx context.Context, tx *sql.Tx, token guard.Token) error {
-		newest, err := newestEpoch(tx.QueryRowContext(ctx, statement, token.Key, int64(token.Epoch)))
+		newest, err := newestEpoch(ctx, tx, statement, token.Key, int64(token.Epoch))
 		if err != nil {
 			return err
 		}
@@ -38,9 +38,12 @@ func checkWith(statement string) checker {
 	}
 }
 
-// newestEpoch returns the key's highest epoch, which the function puts in an error if the caller's is lower.
-func newestEpoch(row *sql.Row) (newest int64, err error) {
-	err = row.Scan(&newest)
+// newestEpoch returns the key's highest epoch, which the function must put in an error if the caller's is lower.
+func newestEpoch(ctx context.Context, from rowQuerier, statement, key string, epoch int64) (newest int64, err error) {
+	err = from.QueryRowContext(ctx, statement, key, epoch).Scan(&newest)
+	if err == nil && statement == callFunction && newest != epoch {
+		return 0, fmt.Errorf("the function has returned %d for epoch %d, and raised no error", newest, epoch)
+	}
 	if stale, ok := errors.AsType[*pgconn.PgError](err); ok && stale.Code == "LN001" {
 		_, err = fmt.Sscan(stale.Message[strings.LastIndex(stale.Message, " "):], &newest)
 	}

@@ -90,6 +90,9 @@ func (m Mutant) branches(root string) (map[function]string, error) {
 
 	branches := map[function]string{}
 	for file, text := range files {
+		if path.Ext(file) != ".go" { // an embedded file
+			return nil, nil
+		}
 		raw, err := os.ReadFile(filepath.Join(root, file))
 		if err != nil {
 			return nil, err

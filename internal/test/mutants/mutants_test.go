@@ -100,8 +100,8 @@ func selected(m mutants.Mutant) bool { return regexp.MustCompile(*only).MatchStr
 func compile(t *testing.T, root, overlay, pkg string) (string, error) {
 	binary := filepath.Join(t.TempDir(), "caught.test")
 	build := exec.CommandContext(t.Context(),
-		"go", "test", "-c", "-vet=off", "-ldflags=-s -w", "-overlay", overlay, "-o", binary, pkg)
-	build.Dir = root
+		"go", "test", "-c", "-vet=off", "-ldflags=-s -w", "-overlay", overlay, "-o", binary, ".")
+	build.Dir = filepath.Join(root, pkg) // which may be in another module
 	if out, err := build.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("compile: %w\n%s", err, out)
 	}

@@ -50,6 +50,7 @@ func Table() []Mutant {
 		delayedRows(),
 		commitNotices(),
 		guards(),
+		guardFunctions(),
 		owners(),
 	)
 }
