@@ -29,6 +29,7 @@ import (
 	"github.com/leasenode/leasenode/lease"
 	"github.com/leasenode/leasenode/lease/leasetest"
 	"github.com/leasenode/leasenode/proxy"
+	"github.com/leasenode/leasenode/proxy/internal/alarm"
 	"github.com/leasenode/leasenode/proxy/internal/objects"
 	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
@@ -133,6 +134,28 @@ func TestAlarmSurvivesTheLossOfItsReplica(t *testing.T) {
 				})
 			})
 		}
+	}
+}
+
+// The outages end before and after the horizon of a scan, and the alarms are due early in them, late, and afterward.
+func TestAlarmRingsAfterAnOutageOfAnyLength(t *testing.T) {
+	for _, outage := range []time.Duration{time.Minute, alarm.Horizon + time.Minute, 30 * 24 * time.Hour} {
+		simulateAlarms(t, func(s *notesService) {
+			former := s.start()
+			times := map[string]time.Time{}
+			for key, delay := range map[string]time.Duration{
+				"early": 20 * time.Second, "late": outage, "soon": outage + time.Minute, "far": outage + 2*alarm.Horizon,
+			} {
+				times[key] = former.arm(key, "a", delay)
+			}
+			time.Sleep(10 * time.Second) // the tenants close, so only their notes can wake them
+			require.NoError(s, former.stop())
+			time.Sleep(outage)
+			s.start()
+			for _, key := range []string{"early", "late", "soon", "far"} {
+				s.requireRing(key, times[key], max(0, time.Since(times[key]))+2*time.Second)
+			}
+		})
 	}
 }
 
