@@ -124,6 +124,25 @@ func TestAdoptionOfACopyFailsAndCanBeRepeatedAfterAnyFailure(t *testing.T) {
 	})
 }
 
+// A service that moves by export and import begins with an empty store.
+func TestAdoptionOfAnEmptyStoreFailsAndCanBeRepeatedAfterAnyFailure(t *testing.T) {
+	for _, kind := range []string{"directory", "bucket"} {
+		t.Run(kind, func(t *testing.T) {
+			failEach(t, false, func(t *testing.T, f *faults) {
+				s := newSerialService(t)
+				s.replica().start(acme).write("a").stop()
+				s.dir = t.TempDir()
+				open := func() *Store { return s.store(Location{s.dir, "notes"}) }
+				if kind == "bucket" {
+					open = func() *Store { return s.at(reaching(s.dir, "new"), "new") }
+				}
+				require.Zero(t, adoptDespite(t, f, open, s.slowAdministrator(f, nil)).Tenants)
+				require.NoError(t, s.bind(open()))
+			})
+		})
+	}
+}
+
 // The new cluster's floors concern other data. One that survived the adoption would erase its tenant.
 func TestAdoptionByAnotherClusterFailsAndCanBeRepeatedAfterAnyFailure(t *testing.T) {
 	failEach(t, false, func(t *testing.T, f *faults) {
