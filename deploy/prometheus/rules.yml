@@ -392,12 +392,13 @@ groups:
   # For "leasenode proxy --sqlite".
   - name: leasenode-databases
     rules:
+      # A fault of one tenant moves with it, so the alerts for such faults are those of the service.
       - alert: LeasenodeProxyUploadsFailing
-        expr: rate(leasenode_proxy_sqlite_upload_failures_total[2m]) > 0
+        expr: sum by (job) (rate(leasenode_proxy_sqlite_upload_failures_total[2m])) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: 'Proxy {{ $labels.instance }} of {{ $labels.job }} cannot store its databases: writes wait, and then fail'
+          summary: 'A proxy of {{ $labels.job }} cannot store its databases: writes wait, and then fail'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyuploadsfailing
 
       - alert: LeasenodeProxyUploadsSlow
@@ -409,11 +410,11 @@ groups:
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyuploadsslow
 
       - alert: LeasenodeProxyRestoresFailing
-        expr: rate(leasenode_proxy_sqlite_restore_failures_total[5m]) > 0
+        expr: sum by (job) (rate(leasenode_proxy_sqlite_restore_failures_total[5m])) > 0
         for: 6m
         labels: {severity: critical}
         annotations:
-          summary: 'Proxy {{ $labels.instance }} of {{ $labels.job }} cannot restore a database: that tenant is unavailable'
+          summary: 'A proxy of {{ $labels.job }} cannot restore a database: that tenant is unavailable'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyrestoresfailing
 
       - alert: LeasenodeProxyRestoresSlow
@@ -432,17 +433,19 @@ groups:
           summary: 'Standby {{ $labels.instance }} of {{ $labels.job }} cannot keep its copy of the database: a takeover will be slow, or fail'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxystandbyfailing
 
+      # The window covers a move, during which no replica reports the tenant.
       - alert: LeasenodeProxyAlarmsOverdue
-        expr: leasenode_proxy_alarm_overdue_seconds > 300
+        expr: max by (job) (max_over_time(leasenode_proxy_alarm_overdue_seconds[2m])) > 300
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'Proxy {{ $labels.instance }} of {{ $labels.job }} has an alarm that is overdue: the delayed work of a tenant is not being done'
+          summary: 'A proxy of {{ $labels.job }} has an alarm that is overdue: the delayed work of a tenant is not being done'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyalarmsoverdue
 
+      # The window covers a tenant that is idle for a while.
       - alert: LeasenodeProxyDatabasesUnused
-        expr: increase(leasenode_proxy_sqlite_unused_total[15m]) > 0
+        expr: max by (job) (max_over_time(leasenode_proxy_sqlite_unused_databases[15m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: 'The application behind proxy {{ $labels.instance }} of {{ $labels.job }} responds without opening its database: its writes may not be stored'
+          summary: 'The application of {{ $labels.job }} responds without opening its database: its writes may not be stored'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxydatabasesunused

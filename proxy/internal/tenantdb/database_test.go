@@ -13,7 +13,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	dto "github.com/prometheus/client_model/go"
 	"github.com/stretchr/testify/require"
 
 	"github.com/leasenode/leasenode/internal/test/testsize"
@@ -385,9 +384,18 @@ func TestApplicationThatNeverOpensItsDatabaseIsReported(t *testing.T) {
 		}
 		require.Equal(t, 1, strings.Count(r.log.String(), "without opening the database"))
 		require.Regexp(t, "without opening the database.*key=notes/other", r.log.String())
-		var counted dto.Metric
-		require.NoError(t, r.config.Metrics.unused.Write(&counted))
-		require.EqualValues(t, 1, counted.GetCounter().GetValue())
+
+		// The gauge lasts until the application reads the database, or that closes.
+		late := r.start("notes/late")
+		for range unusedResponses {
+			require.EqualValues(t, 1, r.config.Metrics.unusedDatabases())
+			late.NoteResponse()
+		}
+		require.EqualValues(t, 2, r.config.Metrics.unusedDatabases())
+		late.write("a").NoteResponse()
+		require.EqualValues(t, 1, r.config.Metrics.unusedDatabases())
+		other.stop()
+		require.Zero(t, r.config.Metrics.unusedDatabases())
 	})
 }
 

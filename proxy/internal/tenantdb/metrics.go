@@ -1,6 +1,8 @@
 package tenantdb
 
 import (
+	"sync/atomic"
+
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
@@ -10,8 +12,8 @@ type Metrics struct {
 	databases, standbyFailing       prometheus.Gauge
 	waits, restores                 prometheus.Histogram
 	uploadFailures, restoreFailures prometheus.Counter
-	unused                          prometheus.Counter
 	droppedHistory                  *prometheus.CounterVec
+	manager                         atomic.Pointer[Manager] // set by NewManager
 }
 
 // NewMetrics registers the metrics with r, unless r is nil.
@@ -25,7 +27,7 @@ func NewMetrics(r prometheus.Registerer) *Metrics {
 	for _, reason := range []string{droppedForLimit, droppedForSpace, droppedForDamage, droppedForError} {
 		droppedHistory.WithLabelValues(reason)
 	}
-	return &Metrics{
+	m := &Metrics{
 		droppedHistory: droppedHistory,
 		databases: factory.NewGauge(prometheus.GaugeOpts{
 			Name: "leasenode_proxy_sqlite_databases",
@@ -53,9 +55,25 @@ func NewMetrics(r prometheus.Registerer) *Metrics {
 			Name: "leasenode_proxy_sqlite_restore_failures_total",
 			Help: "Starts of a key that have failed because its database could not be restored.",
 		}),
-		unused: factory.NewCounter(prometheus.CounterOpts{
-			Name: "leasenode_proxy_sqlite_unused_total",
-			Help: "Starts of a key after which the application has responded several times without opening the database.",
-		}),
 	}
+	factory.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "leasenode_proxy_sqlite_unused_databases",
+		Help: "Open databases for which the application has responded several times without reading them.",
+	}, m.unusedDatabases)
+	return m
+}
+
+func (m *Metrics) unusedDatabases() (count float64) {
+	manager := m.manager.Load()
+	if manager == nil {
+		return 0
+	}
+	manager.mu.Lock()
+	defer manager.mu.Unlock()
+	for _, d := range manager.open {
+		if d.responses.Load() >= unusedResponses {
+			count++
+		}
+	}
+	return count
 }
