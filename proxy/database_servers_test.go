@@ -191,7 +191,7 @@ func TestReplicaJoinsASlowOne(t *testing.T) {
 		var looks atomic.Int64
 		s.startAt("").objects.inject("get tenants/check-", func(ctx context.Context, call storeCall) error {
 			if looks.Add(1) == 1 {
-				return reject(ctx, call)
+				return objects.Permanent(reject(ctx, call))
 			}
 			time.Sleep(12 * time.Second)
 			call.apply()
@@ -214,7 +214,7 @@ func TestStalledLookDelaysOnlyItsOwnProbe(t *testing.T) {
 			return nil
 		})
 		var second *notesReplica
-		require.InDelta(s, 11, timed(func() { second = s.startAt("") }).Seconds(), 2)
+		require.InDelta(s, 2, timed(func() { second = s.startAt("") }).Seconds(), 1)
 		second.write("a")
 	})
 }

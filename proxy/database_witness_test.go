@@ -8,12 +8,17 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/leasenode/leasenode/holder"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
+	"github.com/leasenode/leasenode/lease"
+	"github.com/leasenode/leasenode/lease/leasetest"
+	"github.com/leasenode/leasenode/proxy/internal/tenantdb"
 )
 
 // launchSlow starts a replica that takes d for each call to the store that begins with prefix.
@@ -127,4 +132,75 @@ func TestReplicasThatReturnWaitForANewOneWithoutItsStore(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The errors come in different rounds of the proof. A copy is still told apart.
+func TestErrorOfTheStoreDelaysAStartOnlyByItsRetry(t *testing.T) {
+	for _, address := range []string{"", "s3"} {
+		simulateNotes(t, func(s *notesService) {
+			var looks atomic.Int64
+			s.startAt(address).objects.inject("get tenants/check-", func(ctx context.Context, call storeCall) error {
+				if slices.Contains([]int64{1, 2, 5, 7}, looks.Add(1)) {
+					return reject(ctx, call)
+				}
+				call.apply()
+				return nil
+			})
+			var second *notesReplica
+			require.Less(s, timed(func() { second = s.startAt(address) }), 3*time.Second)
+			second.write("a")
+			require.NoError(s, second.stop())
+			s.launchAt(address, &faultyStore{memoryStore: s.objects.clone()}).requireWrongStore()
+			require.Greater(s, looks.Load(), int64(7))
+		})
+	}
+}
+
+// shortLeases is a cluster whose setting max-ttl-ms is limit.
+type shortLeases struct {
+	*leasetest.Memory
+	limit time.Duration
+}
+
+func (c shortLeases) Acquire(ctx context.Context, req lease.AcquireRequest) (lease.Result, error) {
+	if req.TTL > c.limit {
+		return lease.Result{}, &lease.InvalidError{Field: "ttl_ms", Problem: "is too long", Limit: "at most max-ttl-ms"}
+	}
+	return c.Memory.Acquire(ctx, req)
+}
+
+func TestReplicasStartIfTheClusterAllowsOnlyTheirOwnTTL(t *testing.T) {
+	for _, address := range []string{"", "s3"} {
+		simulateNotes(t, func(s *notesService) {
+			require.Less(s, s.config.TTL, holder.DefaultTTL)
+			for _, note := range []string{"a", "b"} { // the first binds the store, and the second joins it
+				r := s.launchIn(shortLeases{s.memory, s.config.TTL}, address, &faultyStore{memoryStore: s.objects})
+				s.await("it is ready", r.ready)
+				r.write(note)
+			}
+		})
+	}
+}
+
+func TestCommandOnACopyIsRejectedOnlyIfAReplicaAnswers(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		running := s.startAt("")
+		running.write("a")
+		copied := s.objects.clone()
+		ask := func(data *memoryStore, within time.Duration) (err error) {
+			store := tenantdb.NewStore(&faultyStore{memoryStore: data}, s.config.Service)
+			require.NoError(s, store.Bind(s.Context(), s.memory, lease.NewSystemClock()))
+			require.Less(s, timed(func() { err = store.AskWitness(s.Context()) }), within)
+			return err
+		}
+		require.NoError(s, ask(s.objects, time.Second))
+		require.ErrorIs(s, ask(copied, time.Second), tenantdb.ErrWrongStore)
+
+		heal := running.objects.inject("", reject)
+		require.NoError(s, ask(s.objects, 3*time.Second), "the command may be the repair")
+		heal()
+		s.await("it has recovered", running.ready)
+		require.NoError(s, running.stop())
+		require.NoError(s, ask(s.objects, time.Millisecond), "no replica runs")
+	})
 }

@@ -231,5 +231,5 @@ func (s *Store) addServer(ctx context.Context, cluster Cluster, checked serverLi
 
 // writeServers needs the lock.
 func (s *Store) writeServers(ctx context.Context, cluster Cluster, l serverList) error {
-	return writePermanent(ctx, cluster, s.serversKey(), map[string]string{serversAttribute: l.encode()})
+	return s.writePermanent(ctx, cluster, s.serversKey(), map[string]string{serversAttribute: l.encode()})
 }

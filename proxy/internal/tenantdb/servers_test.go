@@ -397,7 +397,7 @@ func TestClusterAloneCannotDirectRequestsToAnAddress(t *testing.T) {
 		misnamed.Servers = []listedServer{{ID: "../" + objects.Manifest}}
 
 		for _, value := range []string{recorded.encode(), misnamed.encode(), "not a list"} {
-			require.NoError(t, writePermanent(t.Context(), s.cluster, store.serversKey(), map[string]string{serversAttribute: value}))
+			require.NoError(t, store.writePermanent(t.Context(), s.cluster, store.serversKey(), map[string]string{serversAttribute: value}))
 			require.ErrorContains(t, s.bind(s.at(n, "alias")), "lacks the description")
 		}
 
@@ -473,7 +473,7 @@ func TestRestoredClusterAdoptsACopyWhileTheOriginalIsInUse(t *testing.T) {
 		for _, key := range []string{BindingKey("notes"), copied.serversKey()} {
 			saved, err := s.cluster.Get(t.Context(), lease.GetRequest{Key: key})
 			require.NoError(t, err)
-			require.NoError(t, writePermanent(t.Context(), restored, key, maps.Clone(saved.Record.Attributes)))
+			require.NoError(t, s.at(n, "old").writePermanent(t.Context(), restored, key, maps.Clone(saved.Record.Attributes)))
 		}
 
 		adoption, err := copied.Adopt(t.Context(), administrator{restored, func() {}}, func(Adoption) error {

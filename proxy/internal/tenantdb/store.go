@@ -52,7 +52,8 @@ type Store struct {
 	host      string         // the name of this one
 	service   string
 	downloads *semaphore.Weighted
-	bound     *bound // set by Bind
+	ttl       time.Duration // of its own leases; zero for the holder's default
+	bound     *bound        // set by Bind
 }
 
 // OpenStore returns the store at a location, without sending a request. An unsupported URL or service is a

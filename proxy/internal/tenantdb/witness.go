@@ -149,6 +149,21 @@ func (m *Manager) probeUntilVerdict(ctx context.Context) (string, error) {
 	return "", ctx.Err()
 }
 
+// AskWitness returns [ErrWrongStore] if a running proxy does not see what this process stores. Without an answer within
+// a few seconds it returns nil, because a command may be needed to repair the service. Call [Store.Bind] first.
+func (s *Store) AskWitness(ctx context.Context) error {
+	witness, err := s.bound.cluster.Get(ctx, lease.GetRequest{Key: s.witnessKey()})
+	if err != nil || witness.Remaining <= 0 {
+		return err
+	}
+	look := s.proxiesIn(s.bound.cluster, s.bound.clock, witness.Record.Attributes[groupAttribute], askTimeout)
+	if errors.Is(s.probe(ctx, look), errOtherServer) {
+		return bindingError(fmt.Sprintf("cannot use the store %s: a running replica does not see what this command stores "+
+			"there, so one of them has a copy. Run the command on a replica's host", s.location()))
+	}
+	return nil
+}
+
 // currentGroup returns that of the witness's latest lease.
 func (m *Manager) currentGroup(ctx context.Context) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, m.config.Timeout)
