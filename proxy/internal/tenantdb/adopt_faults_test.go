@@ -124,22 +124,27 @@ func TestAdoptionOfACopyFailsAndCanBeRepeatedAfterAnyFailure(t *testing.T) {
 	})
 }
 
-// A service that moves by export and import begins with an empty store.
-func TestAdoptionOfAnEmptyStoreFailsAndCanBeRepeatedAfterAnyFailure(t *testing.T) {
+// A service that moves by export and import begins with an empty store. A damaged manifest is repaired by deleting it.
+func TestAdoptionWithoutAManifestFailsAndCanBeRepeatedAfterAnyFailure(t *testing.T) {
 	for _, kind := range []string{"directory", "bucket"} {
-		t.Run(kind, func(t *testing.T) {
-			failEach(t, false, func(t *testing.T, f *faults) {
-				s := newSerialService(t)
-				s.replica().start(acme).write("a").stop()
-				s.dir = t.TempDir()
-				open := func() *Store { return s.store(Location{s.dir, "notes"}) }
-				if kind == "bucket" {
-					open = func() *Store { return s.at(reaching(s.dir, "new"), "new") }
-				}
-				require.Zero(t, adoptDespite(t, f, open, s.slowAdministrator(f, nil)).Tenants)
-				require.NoError(t, s.bind(open()))
+		for tenants := range 2 {
+			t.Run(fmt.Sprint(kind, tenants), func(t *testing.T) {
+				failEach(t, false, func(t *testing.T, f *faults) {
+					s := newSerialService(t)
+					s.replica().start(acme).write("a").stop()
+					s.dir = []string{t.TempDir(), s.copyStore()}[tenants]
+					require.NoError(t, os.RemoveAll(filepath.Join(s.dir, objects.Manifest)))
+					open := func() *Store { return s.store(Location{s.dir, "notes"}) }
+					if kind == "bucket" {
+						open = func() *Store { return s.at(reaching(s.dir, "new"), "new") }
+					}
+					require.Equal(t, tenants, adoptDespite(t, f, open, s.slowAdministrator(f, nil)).Tenants)
+					require.NoError(t, s.bind(open()))
+					markers, _ := os.ReadDir(filepath.Join(s.dir, incompleteDir))
+					require.NotEmpty(t, markers, "the notes are trusted")
+				})
 			})
-		})
+		}
 	}
 }
 
