@@ -196,6 +196,12 @@ func TestCommandOnACopyIsRejectedOnlyIfAReplicaAnswers(t *testing.T) {
 		require.NoError(s, ask(s.objects, time.Second))
 		require.ErrorIs(s, ask(copied, time.Second), tenantdb.ErrWrongStore)
 
+		broken := &faultyStore{memoryStore: s.objects}
+		store := tenantdb.NewStore(broken, s.config.Service)
+		require.NoError(s, store.Bind(s.Context(), s.memory, lease.NewSystemClock()))
+		broken.inject("put ", reject)
+		require.Less(s, timed(func() { require.NoError(s, store.AskWitness(s.Context())) }), 7*time.Second)
+
 		heal := running.objects.inject("", reject)
 		require.NoError(s, ask(s.objects, 3*time.Second), "the command may be the repair")
 		heal()

@@ -150,14 +150,17 @@ func (m *Manager) probeUntilVerdict(ctx context.Context) (string, error) {
 }
 
 // AskWitness returns [ErrWrongStore] if a running proxy does not see what this process stores. Without an answer within
-// a few seconds it returns nil, because a command may be needed to repair the service. Call [Store.Bind] first.
+// 6 s it returns nil, because a command may be needed to repair the service. Call [Store.Bind] first.
 func (s *Store) AskWitness(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, queueTimeout+askTimeout)
+	defer cancel()
 	witness, err := s.bound.cluster.Get(ctx, lease.GetRequest{Key: s.witnessKey()})
 	if err != nil || witness.Remaining <= 0 {
-		return err
+		return nil
 	}
 	look := s.proxiesIn(s.bound.cluster, s.bound.clock, witness.Record.Attributes[groupAttribute], askTimeout)
-	if errors.Is(s.probe(ctx, look), errOtherServer) {
+	// It sends only one probe, because commands come in batches, and share the probe's key with the proxies that join.
+	if errors.Is(s.resumeProbing(ctx, look, new(probeRounds-1)), errOtherServer) {
 		return bindingError(fmt.Sprintf("cannot use the store %s: a running replica does not see what this command stores "+
 			"there, so one of them has a copy. Run the command on a replica's host", s.location()))
 	}
