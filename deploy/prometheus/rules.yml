@@ -392,13 +392,13 @@ groups:
   # For "leasenode proxy --sqlite".
   - name: leasenode-databases
     rules:
-      # A fault of one tenant moves with it, so the alerts for such faults are those of the service.
+      # This and the restores count attempts. A sum over many healthy replicas would always have some that fail.
       - alert: LeasenodeProxyUploadsFailing
-        expr: sum by (job) (rate(leasenode_proxy_sqlite_upload_failures_total[2m])) > 0
+        expr: rate(leasenode_proxy_sqlite_upload_failures_total[2m]) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: 'A proxy of {{ $labels.job }} cannot store its databases: writes wait, and then fail'
+          summary: 'Proxy {{ $labels.instance }} of {{ $labels.job }} cannot store its databases: writes wait, and then fail'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyuploadsfailing
 
       - alert: LeasenodeProxyUploadsSlow
@@ -410,11 +410,11 @@ groups:
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyuploadsslow
 
       - alert: LeasenodeProxyRestoresFailing
-        expr: sum by (job) (rate(leasenode_proxy_sqlite_restore_failures_total[5m])) > 0
+        expr: rate(leasenode_proxy_sqlite_restore_failures_total[5m]) > 0
         for: 6m
         labels: {severity: critical}
         annotations:
-          summary: 'A proxy of {{ $labels.job }} cannot restore a database: that tenant is unavailable'
+          summary: 'Proxy {{ $labels.instance }} of {{ $labels.job }} cannot restore a database: that tenant is unavailable'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxyrestoresfailing
 
       - alert: LeasenodeProxyRestoresSlow
@@ -433,7 +433,7 @@ groups:
           summary: 'Standby {{ $labels.instance }} of {{ $labels.job }} cannot keep its copy of the database: a takeover will be slow, or fail'
           runbook_url: https://github.com/leasenode/leasenode/blob/main/docs/operations/alerts.md#leasenodeproxystandbyfailing
 
-      # The window covers a move, during which no replica reports the tenant.
+      # The gauge moves with its tenant. The window covers a move, during which no replica reports it.
       - alert: LeasenodeProxyAlarmsOverdue
         expr: max by (job) (max_over_time(leasenode_proxy_alarm_overdue_seconds[2m])) > 300
         for: 5m
