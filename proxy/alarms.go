@@ -28,7 +28,7 @@ func (p *proxy) newAlarms() *alarm.Service {
 		Service: p.Service, Path: p.Alarm,
 		CallTimeout: p.HangTimeout, StartTimeout: p.routeTimeout(), ClusterTimeout: p.clusterTimeout(),
 		Cluster: p.cluster, Holder: timing, Clock: p.system.clock, Log: p.Log, Metrics: p.metrics,
-		Pace: pace.NewBackground(func(ctx context.Context) bool {
+		Pace: pace.NewBackground(p.admission.pacer.CatchUp, func(ctx context.Context) bool {
 			run := p.app.Load()
 			return run != nil && run.Probe(ctx)
 		}),

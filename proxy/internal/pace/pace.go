@@ -35,11 +35,12 @@ type Pacer struct {
 	perRound Cost
 	queues   []*Queue
 	wanted   chan struct{} // a queue needs another round
+	caughtUp chan struct{} // signaled before each round
 }
 
 // New returns a pacer for that many processors.
 func New(processors int) *Pacer {
-	return &Pacer{perRound: roundCost * Cost(processors), wanted: make(chan struct{}, 1)}
+	return &Pacer{perRound: roundCost * Cost(processors), wanted: make(chan struct{}, 1), caughtUp: make(chan struct{}, 1)}
 }
 
 // NewQueue adds a queue in which work waits for at most timeout, or without a limit if that is 0. Call it before Run.
@@ -64,10 +65,21 @@ func (p *Pacer) Run(ctx context.Context, catchUp func() (size float64)) {
 		began := time.Now()
 		size := catchUp()
 		elapsed := time.Since(began)
+		wakeup.Signal(p.caughtUp)
 		for _, q := range p.queues {
 			q.beginRound(size, elapsed)
 		}
 	}
+}
+
+// CatchUp returns when the process has next caught up, or ctx has ended. It must not be called concurrently.
+func (p *Pacer) CatchUp(ctx context.Context) {
+	select {
+	case <-p.caughtUp: // from an earlier round
+	default:
+	}
+	wakeup.Signal(p.wanted)
+	wakeup.Await(ctx, p.caughtUp)
 }
 
 // Queue paces one kind of work. It is safe for concurrent use.

@@ -170,3 +170,29 @@ func TestHandshakesWaitWithNewConnections(t *testing.T) {
 		require.Equal(t, 4*round, m.TakeWaited())
 	})
 }
+
+func TestCatchUpWaitsForANewRound(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := pace.New(1)
+		q := p.NewQueue(0)
+		var running sync.WaitGroup
+		defer running.Wait()
+		ctx, stop := context.WithCancel(t.Context())
+		defer stop()
+		running.Go(func() {
+			p.Run(ctx, func() float64 {
+				time.Sleep(round)
+				return 1
+			})
+		})
+		for range 3 {
+			q.Wait(&pace.Flow{}, 2*perRound) // causes rounds that nobody awaits
+			time.Sleep(time.Second)
+			began := time.Now()
+			p.CatchUp(ctx)
+			require.Equal(t, round, time.Since(began))
+		}
+		stop()
+		p.CatchUp(ctx)
+	})
+}
