@@ -8,18 +8,22 @@
 //
 // POST ?arm=T sets the tenant's only alarm to the Unix millisecond T, and POST ?rows=N&move=T does so in the transaction
 // of its rows. GET ?delivered responds with the number of alarms that have taken effect, and with [LatenessHeader].
+//
+// With [VariedVariable], it also waits before each response.
 package sqliteapp
 
 import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net/http"
 	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
 	"sync"
+	"time"
 
 	_ "modernc.org/sqlite" // registers the driver
 )
@@ -33,6 +37,11 @@ const (
 	CallbackPath = "/leasenode"
 	// StoredRowBytes is the space that a row takes in the database: a quarter of a page.
 	StoredRowBytes = 1024
+	// VariedVariable, if it is set in the environment, delays the response to an alarm by 200 ms, as a webhook does, and
+	// any other by 5 to 50 ms, also that to a health check. The delays take no CPU time.
+	VariedVariable = "SQLITE_APP_VARIED"
+
+	webhookDelay, leastDelay, mostDelay = 200 * time.Millisecond, 5 * time.Millisecond, 50 * time.Millisecond
 
 	// rowBytes is the size of a row. Its content is random, so that it cannot be compressed.
 	rowBytes = 1000
@@ -48,7 +57,7 @@ const (
 // Serve listens on $PORT until it fails. The databases are in localDir or, if that is empty, where
 // Leasenode-Database says. With neither, the application has no state.
 func Serve(localDir string) error {
-	a := &app{localDir: localDir}
+	a := &app{localDir: localDir, isVaried: os.Getenv(VariedVariable) != ""}
 	if path := os.Getenv("LEASENODE_DATABASE"); path != "" { // a leader must open it as it starts
 		if _, err := a.database(path); err != nil {
 			return err
@@ -59,6 +68,7 @@ func Serve(localDir string) error {
 
 type app struct {
 	localDir string
+	isVaried bool
 	// databases maps a path to a function that opens it once. They stay open until the process exits.
 	databases sync.Map
 }
@@ -76,6 +86,12 @@ func (a *app) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 		w.Header().Set(RowsHeader, strconv.FormatInt(rows, 10))
+	}
+	switch {
+	case a.isVaried && r.URL.Path == AlarmPath:
+		time.Sleep(webhookDelay)
+	case a.isVaried:
+		time.Sleep(leastDelay + rand.N(mostDelay-leastDelay))
 	}
 	fmt.Fprintf(w, "%d %s", os.Getpid(), r.Header.Get("Leasenode-Epoch"))
 }

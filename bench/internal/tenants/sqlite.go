@@ -86,6 +86,7 @@ The proxies have --alarm and S3, and each tenant has one alarm. Its lateness end
 Afterward, each tenant's database must show that its alarm has taken effect once.
 
 - **Sleeping** and **open** tenants of one replica are due 50 ms apart.
+- **Varied:** the same, but each handler waits 200 ms, and every other response takes 5 to 50 ms, also a health check.
 - **Host lost:** one of three replicas and its application get SIGKILL, 100 ms before all its tenants are due. The target
   is the default TTL plus 2 s.
 - **Due together:** one replica has 10,000 sleeping tenants, or as many as --tenants says, with the same alarm.
@@ -93,7 +94,7 @@ Afterward, each tenant's database must show that its alarm has taken effect once
 
 In the last three, other tenants read and write in turn: 8 of them about 100 times a second in total or, for heavy traffic,
 64 without a pause. Their requests are measured for 20 s **before** the alarms, and **during** them, until the last is
-done. Heavy traffic ends after 40 s at the latest.
+done. Heavy traffic ends after 40 s at the latest. The CPU time per alarm includes that of those requests.
 
 For the CPU time of a **write**, 32 callers write to one tenant each, which has 50 tables and an alarm for the next day.`},
 
@@ -228,8 +229,8 @@ func (s *SQLiteSuite) runPhases(ctx context.Context, stores []store) (failures e
 		"deploy":  {run: trials{(*sqliteTrial).deployPhase}, onlyS3: true},
 		"many":    {run: trials{(*sqliteTrial).manyPhase}, onlyS3: true},
 		"alarms": {onlyS3: true, run: trials{
-			(*sqliteTrial).healthyAlarms, (*sqliteTrial).lostAlarms, (*sqliteTrial).crowdAlarms, (*sqliteTrial).busyAlarms,
-			(*sqliteTrial).alarmCost,
+			(*sqliteTrial).healthyAlarms, (*sqliteTrial).variedSleepingAlarms, (*sqliteTrial).variedOpenAlarms,
+			(*sqliteTrial).lostAlarms, (*sqliteTrial).crowdAlarms, (*sqliteTrial).busyAlarms, (*sqliteTrial).alarmCost,
 		}},
 		"herd":    {run: trials{(*sqliteTrial).herdPhase}, onlyS3: true},
 		"crash":   {run: trials{(*sqliteTrial).crashPhase}},

@@ -13,6 +13,7 @@ import (
 
 	"github.com/leasenode/leasenode/bench/internal/measure"
 	"github.com/leasenode/leasenode/bench/internal/report"
+	"github.com/leasenode/leasenode/bench/internal/sqliteapp"
 	"github.com/leasenode/leasenode/internal/base/wakeup"
 )
 
@@ -20,17 +21,18 @@ import (
 // that would start the tenant.
 
 const (
-	healthyTenants, lostHostTenants, crowdTenants = 20, 100, 10_000
+	healthyTenants, variedTenants, lostHostTenants, crowdTenants = 20, 200, 100, 10_000
 	// healthySpacing separates the alarms of a healthy service.
 	healthySpacing = 50 * time.Millisecond
 	// defaultTTL is that of the proxy.
 	defaultTTL = 3500 * time.Millisecond
 	// These are the targets for lateness.
 	healthyLatenessMax = 500 * time.Millisecond
+	variedMedianMax    = 300 * time.Millisecond
 	lostLatenessMax    = defaultTTL + 2*time.Second
 
-	// crowdLatenessMax applies to crowdTenants beside light traffic.
-	crowdLatenessMax = 150 * time.Second
+	// crowdCPUMax is the proxy's CPU time for each alarm of crowdTenants, with the light traffic beside them.
+	crowdCPUMax = 20 * time.Millisecond
 	// busyShare is the number of tenants in a crowd for each that is due beside heavy traffic.
 	busyShare = 5
 
@@ -74,10 +76,7 @@ func (t *sqliteTrial) healthyAlarms(ctx context.Context) error {
 			return err
 		}
 		tenants, first := numbers(i*healthyTenants, healthyTenants), time.Now().Add(c.lead)
-		err := each(len(tenants), func(i int) error {
-			return s.arm(ctx, tenants[i], first.Add(time.Duration(i)*healthySpacing))
-		})
-		if err != nil {
+		if err := s.armSpaced(ctx, tenants, first); err != nil {
 			return err
 		}
 		if err := t.checkOpenBefore(ctx, s, first, exactly(c.open)); err != nil {
@@ -91,6 +90,42 @@ func (t *sqliteTrial) healthyAlarms(ctx context.Context) error {
 		}
 		t.results.require(c.column+lastAlarm, atMost(healthyLatenessMax.Seconds()))
 	}
+	return nil
+}
+
+func (t *sqliteTrial) variedSleepingAlarms(ctx context.Context) error {
+	return t.measureVaried(ctx, "varied and sleeping", 500*time.Millisecond, 0)
+}
+
+func (t *sqliteTrial) variedOpenAlarms(ctx context.Context) error {
+	return t.measureVaried(ctx, "varied and open", time.Hour, variedTenants)
+}
+
+// measureVaried is like healthyAlarms, with an application that is idle, but whose response time varies.
+func (t *sqliteTrial) measureVaried(ctx context.Context, column string, idleTimeout time.Duration, open float64) error {
+	const lead = 8 * time.Second
+	s, err := t.newService(withAlarms, fmt.Sprint("--idle-timeout=", idleTimeout))
+	if err != nil {
+		return err
+	}
+	s.env = append(s.env, sqliteapp.VariedVariable+"=1")
+	if err := t.startReplica(ctx, s, 0); err != nil {
+		return err
+	}
+	tenants, first := numbers(0, variedTenants), time.Now().Add(lead)
+	if err := s.armSpaced(ctx, tenants, first); err != nil {
+		return err
+	}
+	if err := t.checkOpenBefore(ctx, s, first, exactly(open)); err != nil {
+		return err
+	}
+	if err := s.awaitTotal(ctx, alarmsDone, atLeast(variedTenants)); err != nil {
+		return err
+	}
+	if err := t.recordAlarms(ctx, s, column, tenants); err != nil {
+		return err
+	}
+	t.results.require(column+medianAlarm, atMost(variedMedianMax.Seconds()))
 	return nil
 }
 
@@ -142,7 +177,7 @@ func (t *sqliteTrial) crowdAlarms(ctx context.Context) error {
 	const column = "due together"
 	err := t.measureCrowd(ctx, column, t.scale.alarmTenants, lightTraffic(), time.Hour)
 	if err == nil && t.scale.alarmTenants == crowdTenants {
-		t.results.require(column+lastAlarm, atMost(crowdLatenessMax.Seconds()))
+		t.results.require(column+cpuPerAlarm, atMost(crowdCPUMax.Seconds()*1000))
 	}
 	return err
 }
@@ -178,11 +213,11 @@ func (t *sqliteTrial) measureCrowd(ctx context.Context, column string, count int
 	if err := t.checkOpenBefore(ctx, s, due, exactly(float64(others.bystanders))); err != nil {
 		return err
 	}
-	before := load.take()
+	before, meter := load.take(), meterCPU(s)
 	limited, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	_ = s.awaitTotal(limited, alarmsDone, atLeast(float64(count))) // the next call has any error but the limit's
-	during, period := load.take(), time.Since(due)
+	during, period, used := load.take(), time.Since(due), meter.stop()
 	done, err := s.total(ctx, alarmsDone)
 	load.stop()
 	if err := errors.Join(err, s.awaitTotal(ctx, alarmsDone, atLeast(float64(count)))); err != nil {
@@ -202,6 +237,7 @@ func (t *sqliteTrial) measureCrowd(ctx context.Context, column string, count int
 	t.results.record(column+relativeLatency, during.quantile(0.99)/before.quantile(0.99))
 	t.results.record(column+", other requests per second during", float64(len(during.reads)+len(during.writes))/period.Seconds())
 	t.results.record(column+", alarms per second during", done/period.Seconds())
+	t.results.record(column+cpuPerAlarm, used.Seconds()*1000/done)
 	t.results.check(column+", failed requests", float64(before.failed+during.failed), exactly(0))
 	return err
 }
@@ -291,9 +327,16 @@ func (s *service) armAll(ctx context.Context, tenants []int, at time.Time) error
 	return each(len(tenants), func(i int) error { return s.arm(ctx, tenants[i], at) })
 }
 
+// armSpaced sets alarms that are due one after another.
+func (s *service) armSpaced(ctx context.Context, tenants []int, first time.Time) error {
+	return each(len(tenants), func(i int) error { return s.arm(ctx, tenants[i], first.Add(time.Duration(i)*healthySpacing)) })
+}
+
 // These follow a column in the name of a figure.
 const (
+	medianAlarm     = ", median lateness, s"
 	lastAlarm       = ", greatest lateness, s"
+	cpuPerAlarm     = ", ms of the proxy's CPU per alarm during"
 	relativeLatency = ", p99 of other requests relative to before"
 )
 
@@ -313,7 +356,7 @@ func (t *sqliteTrial) recordAlarms(ctx context.Context, s *service, column strin
 	}
 	t.results.record(column+", alarms", float64(len(tenants)))
 	t.results.check(column+", least lateness, s", slices.Min(lateness).Seconds(), atLeast(0))
-	t.results.record(column+", median lateness, s", measure.Quantile(lateness, 0.5).Seconds())
+	t.results.record(column+medianAlarm, measure.Quantile(lateness, 0.5).Seconds())
 	t.results.record(column+lastAlarm, slices.Max(lateness).Seconds())
 	return nil
 }
