@@ -124,6 +124,28 @@ func TestAdoptionOfACopyFailsAndCanBeRepeatedAfterAnyFailure(t *testing.T) {
 	})
 }
 
+// A proxy that its supervisor restarts completes a first binding, after which the adoption has nothing to repeat.
+func TestNoProxyCompletesAnAdoptionThatStillTrustsTheNotes(t *testing.T) {
+	failEach(t, false, func(t *testing.T, f *faults) {
+		former := newSerialService(t)
+		former.replica().start(acme).write("a").stop()
+		s := newSerialService(t)
+		s.dir = former.copyStore()
+		require.NoError(t, os.Remove(filepath.Join(s.dir, objects.Manifest)))
+		open := func() *Store { return s.store(Location{s.dir, "notes"}) }
+		confirm := func(Adoption) error { return nil }
+		f.start(nil)
+		_, _ = f.wrap(open()).Adopt(t.Context(), s.slowAdministrator(f, nil), confirm)
+		f.heal()
+		_ = s.bind(open())
+		_, err := open().Adopt(t.Context(), s.slowAdministrator(f, nil), confirm)
+		require.NoError(t, err)
+		require.NoError(t, s.bind(open()))
+		markers, _ := os.ReadDir(filepath.Join(s.dir, incompleteDir))
+		require.NotEmpty(t, markers, "the notes are trusted")
+	})
+}
+
 // A service that moves by export and import begins with an empty store. A damaged manifest is repaired by deleting it.
 func TestAdoptionWithoutAManifestFailsAndCanBeRepeatedAfterAnyFailure(t *testing.T) {
 	for _, kind := range []string{"directory", "bucket"} {
