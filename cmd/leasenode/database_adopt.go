@@ -45,6 +45,11 @@ no data, and is safe to retry. If it fails or is interrupted, no proxy starts un
 		}
 		defer store.Close()
 		return a.withCluster(func(c clusterClient) error {
+			ttl, err := a.ownTTL(ctx, c)
+			if err != nil {
+				return err
+			}
+			store.LimitTTL(ttl)
 			adoption, err := store.Adopt(ctx, pagedClient{c, a}, func(planned proxy.Adoption) error {
 				a.notice("%s", describeAdoption(planned))
 				if !*confirmed && !a.askToConfirm(ctx) {

@@ -225,3 +225,20 @@ func TestAdoptAsksForConfirmation(t *testing.T) {
 		require.Equal(t, want, a.askToConfirm(t.Context()), answer)
 	}
 }
+
+func TestCommandsWorkIfTheClusterAllowsOnlyShortLeases(t *testing.T) {
+	testsize.Full(t, "waits for an adoption, and needs renewals to be on time")
+	s := newNotesService(t)
+	s.succeed("settings", "set", "max-ttl-ms=8s")
+	p := s.startProxy("--ttl", "8s")
+	require.Equal(t, "200 a", p.note("a"))
+	file := filepath.Join(t.TempDir(), "k.db")
+	require.Equal(t, exitOK, s.export(file).code)
+	result := s.exec("k", readDatabase())
+	require.Equal(t, exitOK, result.code, result.stderr)
+	require.Equal(t, "200 ab", p.note("b"))
+	s.succeed("database", "import", "tenants/k", file, "--sqlite", s.store)
+	require.Equal(t, "200 ac", p.note("c"))
+	s.succeed("forget", "tenants/k", "--evict")
+	s.succeed("database", "adopt", "tenants", "--sqlite", t.TempDir(), "--yes")
+}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -67,25 +68,26 @@ The terminal, signals and the exit code are passed on as by "leasenode lock".`,
 			return err
 		}
 		return a.commandExit(a.withCluster(func(c clusterClient) error {
-			if err := a.bind(ctx, c, store); err != nil {
+			ttl, err := a.bind(ctx, c, store)
+			if err != nil {
 				return err
 			}
-			err := store.CheckTenant(ctx, key)
+			err = store.CheckTenant(ctx, key)
 			if errors.Is(err, proxy.ErrNoData) {
 				return fmt.Errorf(`%w; check the key, or run "leasenode database import" first`, err)
 			}
 			if err != nil {
 				return err
 			}
-			return a.takeOver(ctx, c, key, byHandover, func(l *holder.Lease) error {
-				return a.editDatabase(ctx, store, l, execution{a.execCommand(l, command), *link})
+			return a.takeOver(ctx, c, key, ttl, byHandover, func(l *holder.Lease) error {
+				return a.editDatabase(ctx, store, l, execution{a.execCommand(l, ttl, command), *link})
 			})
 		}))
 	})
 	return cmd
 }
 
-func (a *app) execCommand(l *holder.Lease, args []string) supervisor.Command {
+func (a *app) execCommand(l *holder.Lease, ttl time.Duration, args []string) supervisor.Command {
 	_, name, _ := strings.Cut(l.Key(), "/")
 	epoch := strconv.FormatUint(l.Epoch(), 10)
 	return supervisor.Command{
@@ -94,8 +96,8 @@ func (a *app) execCommand(l *holder.Lease, args []string) supervisor.Command {
 		Stdin:  a.stdin,
 		Stdout: a.stdout,
 		Stderr: a.stderr,
-		Margin: takeOverMargin,
-		Grace:  takeOverMargin / 2,
+		Margin: ttl / takeOverMarginShare,
+		Grace:  ttl / takeOverMarginShare / 2,
 		Name:   a.name,
 		Print:  func(format string, args ...any) { a.notice("leasenode: "+format, args...) },
 	}

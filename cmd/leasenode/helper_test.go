@@ -84,6 +84,6 @@ func editUnderLongLease(ctx context.Context, endpoint, storeURL string, command 
 		return err
 	}
 	a := &app{env: os.Environ(), stdout: os.Stdout, stderr: os.Stderr}
-	err = a.editDatabase(ctx, store, l, execution{Command: a.execCommand(l, command)})
+	err = a.editDatabase(ctx, store, l, execution{Command: a.execCommand(l, holder.DefaultTTL, command)})
 	return errors.Join(err, l.Release(ctx))
 }

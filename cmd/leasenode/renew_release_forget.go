@@ -222,7 +222,11 @@ func (a *app) evictAndForget(ctx context.Context, c clusterClient, key string) e
 			`"leasenode database list" shows; if the key is right, first run %s`,
 			key, a.suggestFor("acquire", key, "--owner", "operator", "--ttl", "1s"))
 	}
-	err = a.takeOver(ctx, c, key, byEviction, func(l *holder.Lease) error {
+	ttl, err := a.ownTTL(ctx, c)
+	if err != nil {
+		return err
+	}
+	err = a.takeOver(ctx, c, key, ttl, byEviction, func(l *holder.Lease) error {
 		return a.forget(ctx, l.Key(), ownership{l.Owner(), l.Epoch()})
 	})
 	if err != nil {

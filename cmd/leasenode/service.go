@@ -186,7 +186,12 @@ safe to retry.`,
 			defer cancel()
 		}
 		return a.withCluster(func(c clusterClient) error {
+			ttl, err := a.ownTTL(ctx, c)
+			if err != nil {
+				return err
+			}
 			guest := ondemand.Join(c, service, "leasenode service move")
+			guest.SetTTL(ttl)
 			defer guest.Leave()
 			return a.moveKey(ctx, guest, args[0], *to)
 		})

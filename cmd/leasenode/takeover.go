@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	// takeOverMargin is how long before its expiry the lease of takeOver is fenced.
-	takeOverMargin = holder.DefaultTTL / 5
+	// The lease of takeOver is fenced that part of its TTL before its expiry.
+	takeOverMarginShare = 5
 	// takeOverAttribute marks that lease.
 	takeOverAttribute = "taken-over"
 	// handoverTimeout is how long an owner that answers may take, besides --timeout. With the default
@@ -34,15 +34,29 @@ const (
 	byEviction
 )
 
-// takeOver takes a key from its owner, calls f with the new lease, and then releases it. "database import", "database
-// exec" and "forget --evict" use it.
+// ownTTL returns the TTL for the leases of a command without --ttl: the default, or the cluster's limit if that is lower.
+func (a *app) ownTTL(ctx context.Context, c clusterClient) (time.Duration, error) {
+	ctx, cancel := a.withTimeout(ctx)
+	defer cancel()
+	settings, err := c.Settings(ctx)
+	if limit, ok := settings["max-ttl-ms"]; ok {
+		return min(holder.DefaultTTL, time.Duration(limit)*time.Millisecond), nil
+	}
+	return holder.DefaultTTL, err
+}
+
+// takeOver takes a key from its owner, calls f with the new lease of that TTL, and then releases it.
+// "database import", "database exec" and "forget --evict" use it.
 //
 // It first joins the key's wait queue, and only then turns to the owner, who could otherwise get the key back first.
 // An evicted lease cannot be renewed, but may run to its end. So takeOver waits for that long, plus --timeout. It waits
 // as long for another such command, but does not evict it, which would end a migration halfway.
-func (a *app) takeOver(ctx context.Context, c clusterClient, key string, method takeOverMethod, f func(*holder.Lease) error) error {
+func (a *app) takeOver(ctx context.Context, c clusterClient, key string, ttl time.Duration, method takeOverMethod,
+	f func(*holder.Lease) error,
+) error {
 	h, err := holder.New(c, holder.Config{
-		Margin:     takeOverMargin,
+		TTL:        ttl,
+		Margin:     ttl / takeOverMarginShare,
 		Attributes: map[string]string{takeOverAttribute: "true"},
 		Logger:     slog.New(slog.DiscardHandler),
 	})
@@ -51,7 +65,7 @@ func (a *app) takeOver(ctx context.Context, c clusterClient, key string, method 
 	}
 	defer h.Close()
 
-	t := &taker{app: a, cluster: c, holder: h, key: key, method: method}
+	t := &taker{app: a, cluster: c, holder: h, key: key, ttl: ttl, method: method}
 	defer t.leave()
 	l, err := t.await(ctx)
 	if err != nil {
@@ -74,6 +88,7 @@ type taker struct {
 	cluster clusterClient
 	holder  *holder.Holder
 	key     string
+	ttl     time.Duration
 	method  takeOverMethod
 	guest   *ondemand.Guest // nil until there is an owner to ask
 
@@ -148,6 +163,7 @@ func (t *taker) dislodge(ctx context.Context, held lease.HeldError) error {
 		if t.guest == nil {
 			service, _, _ := strings.Cut(t.key, "/")
 			t.guest = ondemand.Join(t.cluster, service, t.holder.Owner())
+			t.guest.SetTTL(t.ttl)
 		}
 		t.deadline.Reset(handoverTimeout + t.timeout)
 		err := t.guest.Request(ctx, t.key, owner)

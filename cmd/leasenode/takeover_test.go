@@ -43,7 +43,7 @@ func TestTakeOverEvictsNoOwnerThatItMayNotAsk(t *testing.T) {
 		require.NoError(t, err)
 		a := &app{stderr: io.Discard, timeout: time.Minute}
 		cluster := guardedCluster{fakeCluster{Store: store, Watcher: store}, membership, evicting}
-		err = a.takeOver(t.Context(), cluster, "s/k", byHandover, func(*holder.Lease) error { return nil })
+		err = a.takeOver(t.Context(), cluster, "s/k", holder.DefaultTTL, byHandover, func(*holder.Lease) error { return nil })
 		require.ErrorIs(t, err, want)
 		require.NotErrorIs(t, err, lease.ErrOutcomeUnknown)
 	}

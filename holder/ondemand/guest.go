@@ -44,6 +44,7 @@ var (
 type Guest struct {
 	store   Store
 	service string
+	owner   string
 	group   *group.Group
 	join    func() // is idempotent
 	leave   context.CancelFunc
@@ -56,21 +57,27 @@ type Guest struct {
 // Join returns a guest of a service, which becomes a member under an owner's name when it first has something to say. The
 // caller must call Leave.
 func Join(store Store, service, owner string) *Guest {
-	g := &Guest{store: store, service: service, received: map[group.Message]int{}}
+	g := &Guest{store: store, service: service, owner: owner, received: map[group.Message]int{}}
+	g.SetTTL(holder.DefaultTTL)
+	ctx, cancel := context.WithCancel(context.Background())
+	g.leave = cancel
+	g.join = sync.OnceFunc(func() { g.running.Go(func() { g.group.Run(ctx) }) })
+	return g
+}
+
+// SetTTL sets that of the guest's membership, for a cluster that does not allow [holder.DefaultTTL]. Call it before any
+// other method.
+func (g *Guest) SetTTL(ttl time.Duration) {
 	g.group = group.New(group.Config{
-		Store:   store,
-		Prefix:  memberPrefixOf(service),
-		Owner:   owner,
-		TTL:     holder.DefaultTTL,
+		Store:   g.store,
+		Prefix:  memberPrefixOf(g.service),
+		Owner:   g.owner,
+		TTL:     ttl,
 		Guest:   true,
 		Report:  func() group.Report { return group.Report{Guest: true} },
 		Receive: g.receive,
 		Log:     logqueue.New(slog.New(slog.DiscardHandler)),
 	})
-	ctx, cancel := context.WithCancel(context.Background())
-	g.leave = cancel
-	g.join = sync.OnceFunc(func() { g.running.Go(func() { g.group.Run(ctx) }) })
-	return g
 }
 
 // Leave ends the membership, which takes up to a second. It is idempotent.
