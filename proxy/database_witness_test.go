@@ -182,6 +182,21 @@ func TestReplicasStartIfTheClusterAllowsOnlyTheirOwnTTL(t *testing.T) {
 	}
 }
 
+// It must not wait as if the running replica had lost the store.
+func TestReplicaExitsIfTheClusterDoesNotAllowItsTTL(t *testing.T) {
+	simulateNotes(t, func(s *notesService) {
+		running := s.startAt("")
+		running.write("a")
+		r := s.launchIn(shortLeases{s.memory, s.config.TTL - time.Second}, "", &faultyStore{memoryStore: s.objects})
+		ctx, cancel := context.WithTimeout(s.Context(), time.Minute)
+		defer cancel()
+		require.True(s, wakeup.Await(ctx, r.exited), "it waits")
+		require.ErrorContains(s, r.err, "--ttl")
+		require.ErrorContains(s, r.err, "max-ttl-ms")
+		running.write("b")
+	})
+}
+
 func TestCommandOnACopyIsRejectedOnlyIfAReplicaAnswers(t *testing.T) {
 	simulateNotes(t, func(s *notesService) {
 		running := s.startAt("")

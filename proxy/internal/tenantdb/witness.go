@@ -41,7 +41,8 @@ func (s *Store) witnessKey() string { return s.service + "/sqlite/witness" }
 // of others until ctx ends. If another group has begun, it repeats all that, and no database opens until it has the proof.
 // ttl is how long a proxy that has died delays the start of the next.
 //
-// It returns [ErrWrongStore] if a proof fails, and nil when ctx ends.
+// It returns [ErrWrongStore] if a proof fails, a [*lease.InvalidError] if the cluster does not allow ttl before the first
+// proof, and nil when ctx ends.
 func (m *Manager) RunWitness(ctx context.Context, ttl time.Duration, proved func()) error {
 	s := m.config.Store
 	h, err := holder.New(s.bound.cluster, holder.Config{TTL: ttl, Clock: s.bound.clock, Logger: slog.New(slog.DiscardHandler)})
@@ -55,6 +56,9 @@ func (m *Manager) RunWitness(ctx context.Context, ttl time.Duration, proved func
 			return bindingError(fmt.Sprintf("cannot use the store %s: a running replica does not see what this one stores "+
 				"there, so one of them has a copy, or the store is not consistent between their hosts. "+
 				"Give all replicas the same volume, or a bucket that is strongly consistent", s.location()))
+		}
+		if lease.CodeOf(err) == lease.CodeInvalid {
+			return err
 		}
 		if err != nil {
 			return nil
@@ -81,7 +85,7 @@ func inGroup(group string) holder.AcquireOption {
 }
 
 // awaitProof returns a new group and the witness's lease if that was free, or else the group that has seen the probes. The
-// error is errOtherServer, or that of ctx.
+// error is errOtherServer, the rejection of the TTL, or that of ctx.
 func (m *Manager) awaitProof(ctx context.Context, h *holder.Holder) (string, *holder.Lease, error) {
 	var probing sync.WaitGroup
 	defer probing.Wait()
@@ -99,6 +103,9 @@ func (m *Manager) awaitProof(ctx context.Context, h *holder.Holder) (string, *ho
 		held, err := h.Acquire(ctx, m.config.Store.witnessKey(), inGroup(own))
 		if err == nil {
 			return own, held, nil
+		}
+		if lease.CodeOf(err) == lease.CodeInvalid && !m.lacksProof.Load() { // a proxy that has served keeps its tenants
+			return "", nil, err
 		}
 		if lease.CodeOf(err) == lease.CodeExhausted && !warned {
 			warned = true
