@@ -66,7 +66,7 @@ func Join(store Store, service, owner string) *Guest {
 }
 
 // SetTTL sets that of the guest's membership, for a cluster that does not allow [holder.DefaultTTL]. Call it before any
-// other method.
+// other method. If the cluster rejects ttl, so do the requests.
 func (g *Guest) SetTTL(ttl time.Duration) {
 	g.group = group.New(group.Config{
 		Store:   g.store,
