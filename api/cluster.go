@@ -110,10 +110,14 @@ type clusterServer struct {
 // Status implements leasepb.ClusterServiceServer. Roles are this node's view, so there is at most
 // one leader. A member is unhealthy if it times out, responds with another ID, reports a problem or
 // is lagging.
-func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*leasepb.StatusResponse, error) {
+func (s *clusterServer) Status(ctx context.Context, request *leasepb.StatusRequest) (*leasepb.StatusResponse, error) {
 	members := s.node.Backend().Members()
 	if len(members) == 0 { // not a member yet; the client should try another node
 		return nil, fmt.Errorf("status: %w: %w", s.node.noLeaderReason(), lease.ErrUnavailable)
+	}
+	lacksAddress := func(m Member) bool { return m.APIAddr == "" }
+	if request.GetAddressesOnly() && !slices.ContainsFunc(members, lacksAddress) {
+		return addressesOf(members), nil
 	}
 
 	states := s.node.CollectStatus(ctx, members)
@@ -172,6 +176,14 @@ func (s *clusterServer) Status(ctx context.Context, _ *leasepb.StatusRequest) (*
 		})
 	}
 	return response, nil
+}
+
+func addressesOf(members []Member) *leasepb.StatusResponse {
+	response := &leasepb.StatusResponse{}
+	for _, m := range members {
+		response.Members = append(response.Members, &leasepb.Member{Id: m.ID, ApiAddr: m.APIAddr})
+	}
+	return response
 }
 
 func millisRoundedUp(d time.Duration) float64 {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -80,6 +81,32 @@ func TestStatusOfHealthyCluster(t *testing.T) {
 		if s.GetDigestIndex() != 16 || fmt.Sprint(s.GetDigests()) != fmt.Sprintf("map[n1:%s n2:%s n3:%s]", sum, sum, sum) {
 			t.Errorf("digests at %d: %v, want three equal digests at 16", s.GetDigestIndex(), s.GetDigests())
 		}
+	})
+}
+
+func TestLookupOfAddressesAsksNoOtherNodeOnceAllAreKnown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, follower := startPair(t)
+		learner := start(t, "n3")
+		follower.locked(func() { follower.peers["n3"] = learner.peer })
+		lookUp := func(known ...string) (addrs []string) {
+			follower.locked(func() {
+				follower.members = slices.Clone(follower.members)
+				for i, addr := range known {
+					follower.members[i].APIAddr = addr
+				}
+			})
+			request := &leasepb.StatusRequest{AddressesOnly: true}
+			response, err := leasepb.NewClusterServiceClient(follower.public).Status(testContext(t), request)
+			require.NoError(t, err)
+			for _, m := range response.GetMembers() {
+				addrs = append(addrs, m.GetId()+"="+m.GetApiAddr())
+			}
+			return addrs
+		}
+		require.Equal(t, []string{"n1=n1:7201", "n2=n2:7201", "n3=n3:7201"}, lookUp("a:1", "b:1", ""))
+		require.Equal(t, []string{"n1=a:1", "n2=b:1", "n3=c:1"}, lookUp("a:1", "b:1", "c:1"))
+		require.Equal(t, "n1:7201", clusterStatus(t, follower).GetMembers()[0].GetApiAddr(), "a whole status still asks")
 	})
 }
 

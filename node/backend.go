@@ -48,6 +48,7 @@ func (c consensus) Members() []api.Member {
 			ID:             peer.NodeName(m.ID),
 			PeerAddr:       m.Addr,
 			AdvertisedAddr: c.port.AdvertisedAddr(m.ID),
+			APIAddr:        c.port.APIAddr(m.ID),
 			Role:           role,
 		})
 	}

@@ -2898,7 +2898,11 @@ func (x *WatchEvent) GetBy() string {
 }
 
 type StatusRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Only the id and api_addr of the members are needed. The node then asks no
+	// other if it knows them all, and may omit everything else. A member that is
+	// down can have its last address.
+	AddressesOnly bool `protobuf:"varint,1,opt,name=addresses_only,proto3" json:"addresses_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2931,6 +2935,13 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
 	return file_api_leasepb_lease_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *StatusRequest) GetAddressesOnly() bool {
+	if x != nil {
+		return x.AddressesOnly
+	}
+	return false
 }
 
 type StatusResponse struct {
@@ -4182,8 +4193,9 @@ const file_api_leasepb_lease_proto_rawDesc = "" +
 	"\x05index\x18\x03 \x01(\x04R\x05index\x12\x14\n" +
 	"\x05at_ms\x18\x04 \x01(\x01R\x05at_ms\x12\x1c\n" +
 	"\twall_time\x18\x05 \x01(\tR\twall_time\x12\x0e\n" +
-	"\x02by\x18\x06 \x01(\tR\x02by\"\x0f\n" +
-	"\rStatusRequest\"\xfa\x05\n" +
+	"\x02by\x18\x06 \x01(\tR\x02by\"7\n" +
+	"\rStatusRequest\x12&\n" +
+	"\x0eaddresses_only\x18\x01 \x01(\bR\x0eaddresses_only\"\xfa\x05\n" +
 	"\x0eStatusResponse\x12\x1e\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\n" +

@@ -220,6 +220,7 @@ func goldenReads() []golden {
 		message("watch all", wire.WatchToProto(lease.WatchRequest{}), wire.WatchFromProto, lease.WatchRequest{}),
 		message("waiters", must(wire.WaitersToProto(waiters)), wire.WaitersFromProto, waiters),
 		fieldsOnly("status", &leasepb.StatusRequest{}),
+		fieldsOnly("status of addresses", &leasepb.StatusRequest{AddressesOnly: true}),
 		fieldsOnly("init", &leasepb.InitRequest{EpochFloor: 1 << 40, DryRun: true, ExpectedId: "c1"}),
 		fieldsOnly("init for a restore", &leasepb.InitRequest{AwaitRestore: true}),
 		fieldsOnly("init is done", &leasepb.InitResponse{Id: "c1", Existed: true}),
