@@ -37,8 +37,9 @@ const (
 	// pingTimeout is how long a client may take to acknowledge a ping or data. It allows for a round
 	// trip of 3 s with a retransmission.
 	pingTimeout = 10 * time.Second
-	// pingAfter is how long a connection may be silent before the server pings it.
-	pingAfter = 10 * time.Second
+	// pingAfter is how long a connection may be silent before the server pings it. A client's own ping comes first,
+	// and makes that needless.
+	pingAfter = 12 * time.Second
 	// connectTimeout limits the handshake of a connection.
 	connectTimeout = 10 * time.Second
 	// maxStreams limits the calls in flight on a client connection.
