@@ -65,7 +65,7 @@ func (c *Client) acquire(ctx context.Context, a acquireCall) (lease.Result, erro
 	for {
 		result, err := mutate(ctx, c, r)
 		if err == nil {
-			c.conns.standing.Store(true)
+			c.conns.stand()
 		}
 
 		// Each lost response stores a new error in r.unknownErr. One that was lost under an old ID does not count.

@@ -64,7 +64,7 @@ func (x *exchange[R]) noteServed(a *attempt, leader wire.Leader) {
 		x.conns.reward(a.payment)
 	}
 	if x.rpc.renews {
-		x.conns.standing.Store(true)
+		x.conns.stand()
 	}
 	if !x.route.toLeader() {
 		return

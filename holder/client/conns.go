@@ -37,6 +37,7 @@ type conns struct {
 	standing     atomic.Bool        // the client has held, waited or watched; see standing.go
 	longRunning  atomic.Int64       // counts the waits and the watches
 	checkDue     chan struct{}      // wakes checkLoop
+	passDue      chan struct{}      // wakes standingLoop
 
 	// To "hedge" a call is to send it to a second node if the first is slow. Each kind of call has its own latency.
 	hedges        hedgePolicy // for ordinary calls
@@ -62,6 +63,7 @@ func newConns(endpoints []string, options []Option) (*conns, error) {
 		dialer:    dialer{names: newNameCache(), proxy: http.ProxyFromEnvironment},
 		budget:    retry.NewBudget(),
 		checkDue:  make(chan struct{}, 1),
+		passDue:   make(chan struct{}, 1),
 		current:   map[string][]*link{},
 		links:     map[*link]struct{}{},
 	}

@@ -26,9 +26,9 @@ type member struct {
 	called  atomic.Bool
 }
 
-// Status implements leasepb.ClusterServiceServer. The first call fails.
-func (m *member) Status(context.Context, *leasepb.StatusRequest) (*leasepb.StatusResponse, error) {
-	if !m.called.Swap(true) {
+// Status implements leasepb.ClusterServiceServer. The first call fails, as does any that would ask other nodes.
+func (m *member) Status(_ context.Context, request *leasepb.StatusRequest) (*leasepb.StatusResponse, error) {
+	if !m.called.Swap(true) || !request.GetAddressesOnly() {
 		return nil, lease.ErrUnavailable
 	}
 	return &leasepb.StatusResponse{Members: m.members}, nil

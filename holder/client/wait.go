@@ -246,7 +246,7 @@ func (w *wait) wasKeptOutOfQueue() bool {
 
 // handleGrant returns the lease that the poll e was granted.
 func (w *wait) handleGrant(e pollEvent) (lease.Result, error) {
-	w.client.conns.standing.Store(true)
+	w.client.conns.stand()
 	w.client.conns.reward(e.conn.payment)
 	w.client.conns.noteResponse(e.conn.link, wire.LeaderFromProto(e.resp.GetLeader()))
 	result, err := wire.ResultFromProto(e.resp)

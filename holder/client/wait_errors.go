@@ -114,7 +114,7 @@ func (w *wait) stopSending() { w.endsAt = time.Now() }
 func (w *wait) handleHeld(e pollEvent, err error) {
 	held, _ := errors.AsType[*lease.HeldError](err)
 	w.client.conns.noteResponse(e.conn.link, wire.LeaderOf(e.grpcErr))
-	w.client.conns.standing.Store(true)
+	w.client.conns.stand()
 	w.outcome.noteHeld(e.number, held)
 	w.notify(held)
 }

@@ -76,7 +76,7 @@ func (w *watch) yieldUpdates(
 		w.conns.noteAttempt(ctx, conn.addr, nil) // tells the outage log that the cluster is available
 		w.conns.refreshMembersIfDue(conn.addr)
 		if !gotMessage {
-			w.conns.standing.Store(true)
+			w.conns.stand()
 			w.conns.reward(conn.payment)
 		}
 		// With Sync, the stream begins with a listing of all records, which replaces what the caller knows.
