@@ -26,6 +26,7 @@ import (
 	"github.com/leasenode/leasenode/bench/internal/sqliteapp"
 	"github.com/leasenode/leasenode/bench/internal/suite"
 	"github.com/leasenode/leasenode/bench/internal/tenants"
+	"github.com/leasenode/leasenode/bench/internal/workloads"
 )
 
 const usage = `usage: bench SUITE [flags]
@@ -53,7 +54,7 @@ func start(args []string, stdout, stderr io.Writer) int {
 		return code
 	}
 	// The suites start this binary again for their helper processes: an etcd member, a plain reverse proxy, a test
-	// application, a flooder and a gray trial. Each has a first argument that usage does not list.
+	// application, a flooder, a fleet and a gray trial. Each has a first argument that usage does not list.
 	if etcdmember.IsMember(args) {
 		return exit(1, etcdmember.Run(args))
 	}
@@ -69,6 +70,9 @@ func start(args []string, stdout, stderr io.Writer) int {
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+	if len(args) == 2 && args[0] == workloads.HoldersCommand {
+		return exit(1, workloads.ServeHolders(ctx, args[1], os.Stdin, stdout))
+	}
 	if len(args) == 2 && args[0] == gray.TrialCommand {
 		return exit(1, gray.ServeTrial(ctx, args[1]))
 	}

@@ -26,6 +26,7 @@ const (
 	everySystem systemSet = iota
 	mainSystems           // etcd and leasenode
 	withTLS               // the same, with and without TLS
+	onlyTLS               // the same, only with TLS
 )
 
 // start starts new clusters. Call the returned function to stop them, even after an error.
@@ -60,10 +61,10 @@ func (b *benchmark) start(ctx context.Context, s setup) (workloads.Clusters, fun
 		start   func(sut.Home) (*sut.Cluster, error)
 		home    sut.Home
 	}{
-		{"etcd", &clusters.Etcd, true, etcd, home},
-		{"leasenode", &clusters.Leasenode, true, leasenode, home},
-		{"etcd, TLS", &clusters.EtcdTLS, s.systems == withTLS, etcd, secured},
-		{"leasenode, TLS", &clusters.LeasenodeTLS, s.systems == withTLS, leasenode, secured},
+		{"etcd", &clusters.Etcd, s.systems != onlyTLS, etcd, home},
+		{"leasenode", &clusters.Leasenode, s.systems != onlyTLS, leasenode, home},
+		{"etcd, TLS", &clusters.EtcdTLS, s.systems == withTLS || s.systems == onlyTLS, etcd, secured},
+		{"leasenode, TLS", &clusters.LeasenodeTLS, s.systems == withTLS || s.systems == onlyTLS, leasenode, secured},
 		{"ZooKeeper", &clusters.ZooKeeper, s.systems == everySystem, zooKeeper, home},
 	}
 

@@ -195,15 +195,29 @@ func (b *benchmark) failover(ctx context.Context) (err error) {
 	return nil
 }
 
-// rest holds idle locks on fresh clusters.
-func (b *benchmark) rest(ctx context.Context) (err error) {
-	clusters, stop, err := b.start(ctx, setup{systems: everySystem})
+// rest holds a few idle locks, and then fleets of them.
+func (b *benchmark) rest(ctx context.Context) error {
+	plan := b.config.plan.Rest
+	err := b.atRest(ctx, everySystem, func(clusters workloads.Clusters) workloads.Results {
+		return workloads.Rest(ctx, clusters, plan)
+	})
+	for _, count := range plan.Fleets {
+		err = errors.Join(err, b.atRest(ctx, onlyTLS, func(clusters workloads.Clusters) workloads.Results {
+			return workloads.RestFleets(ctx, clusters, count, plan)
+		}))
+	}
+	return err
+}
+
+// atRest measures fresh clusters.
+func (b *benchmark) atRest(ctx context.Context, systems systemSet, measure func(workloads.Clusters) workloads.Results) (err error) {
+	clusters, stop, err := b.start(ctx, setup{systems: systems})
 	defer func() { err = errors.Join(err, stop()) }()
 	if err != nil {
 		return err
 	}
 	b.progress("at rest")
-	b.results.Add(workloads.Rest(ctx, clusters, b.config.plan.Rest))
+	b.results.Add(measure(clusters))
 	return nil
 }
 

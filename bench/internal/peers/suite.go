@@ -61,6 +61,8 @@ func (c *Suite) Validate() error {
 	// A round at rest has a whole number of renewals. A holder's first renewal opens its session.
 	const renewal = client.LockTTL / 3
 	rest := workloads.RestPlan{Spread: renewal, Settle: 2 * renewal, Rounds: 3, Window: 3 * renewal}
+	// Over 30 s, so that the clients' lookups of the members are spread over all rounds.
+	rest.Fleets, rest.FleetSpread = []int{200, 1000}, 9*renewal
 	c.plan = workloads.Plan{
 		Rounds:    5,
 		WarmUp:    750 * ms,         // once per system
@@ -72,7 +74,7 @@ func (c *Suite) Validate() error {
 		Rest:      rest,
 	}
 	if c.quick {
-		rest.Window = renewal
+		rest.Window, rest.Fleets, rest.FleetSpread = renewal, []int{50}, renewal
 		c.plan = workloads.Plan{
 			Rounds:    5,
 			WarmUp:    100 * ms,

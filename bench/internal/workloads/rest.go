@@ -29,6 +29,9 @@ type RestPlan struct {
 	// Spread is the time over which the locks are taken. Locks that are taken together are renewed together, which
 	// costs less than the locks of independent processes do.
 	Spread time.Duration
+	// Fleets are the sizes for [RestFleets], and FleetSpread is their Spread.
+	Fleets      []int
+	FleetSpread time.Duration
 	// Settle is the time between the last lock and the first round.
 	Settle time.Duration
 	Rounds int
@@ -88,8 +91,14 @@ func Rest(ctx context.Context, clusters Clusters, p RestPlan) Results {
 	return results
 }
 
-// run takes the locks, measures, and checks that the locks were held throughout.
-func (s *resting) run(ctx context.Context, p RestPlan) (err error) {
+func (s *resting) run(ctx context.Context, p RestPlan) error {
+	return holdLocks(ctx, s.lock, s.cluster.Target(), idleLocks, p.Spread, func() error { return s.measure(ctx, p) })
+}
+
+// holdLocks takes locks over the time spread, calls measure, and checks that the locks were held throughout.
+func holdLocks(ctx context.Context, take func(context.Context, client.Target) (client.Lock, error), target client.Target,
+	count int, spread time.Duration, measure func() error,
+) (err error) {
 	var locks []client.Lock
 	defer func() {
 		for _, lock := range locks {
@@ -97,18 +106,18 @@ func (s *resting) run(ctx context.Context, p RestPlan) (err error) {
 		}
 	}()
 	began := time.Now()
-	for i := range time.Duration(idleLocks) {
-		if !wakeup.Sleep(ctx, time.Until(began.Add(p.Spread*i/idleLocks))) {
+	for i := range time.Duration(count) {
+		if !wakeup.Sleep(ctx, time.Until(began.Add(spread*i/time.Duration(count)))) {
 			return context.Cause(ctx)
 		}
-		lock, err := s.lock(ctx, s.cluster.Target())
+		lock, err := take(ctx, target)
 		if err != nil {
 			return fmt.Errorf("take a lock: %w", err)
 		}
 		locks = append(locks, lock)
 	}
 
-	if err := s.measure(ctx, p); err != nil {
+	if err := measure(); err != nil {
 		return err
 	}
 	for _, lock := range locks {
@@ -141,8 +150,11 @@ func (s *resting) measure(ctx context.Context, p RestPlan) error {
 		}
 		s.rounds = append(s.rounds, restRound{after.Minus(before), time.Since(began)})
 	}
+	return checkLeader(ctx, s.cluster, leader)
+}
 
-	last, err := s.cluster.AwaitLeader(ctx)
+func checkLeader(ctx context.Context, cluster *sut.Cluster, leader int) error {
+	last, err := cluster.AwaitLeader(ctx)
 	if err == nil && last != leader {
 		return errors.New("the leader changed")
 	}

@@ -1,6 +1,7 @@
 package workloads_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -25,6 +26,13 @@ func TestMain(m *testing.M) {
 	if etcdmember.IsMember(os.Args[1:]) {
 		fmt.Fprintln(os.Stderr, etcdmember.Run(os.Args[1:]))
 		os.Exit(1)
+	}
+	if len(os.Args) == 3 && os.Args[1] == workloads.HoldersCommand {
+		if err := workloads.ServeHolders(context.Background(), os.Args[2], os.Stdin, os.Stdout); err != nil {
+			fmt.Fprintln(os.Stderr, err)
+			os.Exit(1)
+		}
+		return
 	}
 	goleak.VerifyTestMain(m, goleak.Cleanup(func(code int) {
 		_ = binaries.Remove()
@@ -100,6 +108,16 @@ func TestPhasesProduceFigures(t *testing.T) {
 	t.Run("tls", func(t *testing.T) { checkCostOfTLS(t, clusters) })
 	t.Run("rest", func(t *testing.T) {
 		found := workloads.Rest(t.Context(), clusters, workloads.RestPlan{Rounds: 2, Window: 100 * time.Millisecond})
+		checkResults(t, workloads.Results{Rows: found.Rest, Faults: found.Faults})
+	})
+	t.Run("fleets at rest", func(t *testing.T) {
+		home, err := sut.Home{Dir: memdir.New(t)}.WithTLS()
+		if err != nil {
+			t.Fatal(err)
+		}
+		secured := start(t, home)
+		secured.EtcdTLS, secured.LeasenodeTLS = secured.Etcd, secured.Leasenode
+		found := workloads.RestFleets(t.Context(), secured, 3, workloads.RestPlan{Rounds: 2, Window: 200 * time.Millisecond})
 		checkResults(t, workloads.Results{Rows: found.Rest, Faults: found.Faults})
 	})
 	t.Run("failover", func(t *testing.T) {
