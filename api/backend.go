@@ -43,7 +43,7 @@ type Member struct {
 	// AdvertisedAddr is the peer address at which the member runs, if known. After a member has restarted at a
 	// new address, PeerAddr remains the old one until a leader has updated the configuration.
 	AdvertisedAddr string
-	// APIAddr is the address for clients that the member has last reported to this node, if any.
+	// APIAddr is the address for clients that the member has just reported to this node, if it has.
 	APIAddr string
 	// Role is RoleVoter or RoleLearner.
 	Role Role

@@ -109,7 +109,7 @@ type clusterServer struct {
 
 // Status implements leasepb.ClusterServiceServer. Roles are this node's view, so there is at most
 // one leader. A member is unhealthy if it times out, responds with another ID, reports a problem or
-// is lagging.
+// is lagging. A request for addresses only asks no other node if all have just reported theirs.
 func (s *clusterServer) Status(ctx context.Context, request *leasepb.StatusRequest) (*leasepb.StatusResponse, error) {
 	members := s.node.Backend().Members()
 	if len(members) == 0 { // not a member yet; the client should try another node

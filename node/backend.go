@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"sync"
 
 	"github.com/leasenode/leasenode/api"
 	"github.com/leasenode/leasenode/fsm"
@@ -20,6 +21,7 @@ type consensus struct {
 	*raftnet.Node
 	clusterID string
 	port      *peer.Port // knows what other nodes have reported, such as their addresses
+	apiAddrs  *sync.Map  // see [Node]
 }
 
 var _ api.Consensus = consensus{}
@@ -44,11 +46,13 @@ func (c consensus) Members() []api.Member {
 		if !m.Voter {
 			role = api.RoleLearner
 		}
+		answer, _ := c.apiAddrs.Load(peer.NodeName(m.ID))
+		apiAddr, _ := answer.(string)
 		members = append(members, api.Member{
 			ID:             peer.NodeName(m.ID),
 			PeerAddr:       m.Addr,
 			AdvertisedAddr: c.port.AdvertisedAddr(m.ID),
-			APIAddr:        c.port.APIAddr(m.ID),
+			APIAddr:        apiAddr,
 			Role:           role,
 		})
 	}

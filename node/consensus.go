@@ -109,7 +109,7 @@ func (n *Node) openConsensus(ctx context.Context) error {
 	}
 	r.NotifyLeaderChange(n.leaderChanged)
 	n.raft.Store(r)
-	backend := api.Backend{Consensus: consensus{r, n.identity.ClusterID(), n.port}, State: state{n.state}}
+	backend := api.Backend{Consensus: consensus{r, n.identity.ClusterID(), n.port, &n.apiAddrs}, State: state{n.state}}
 	if n.deps.Wrap != nil { // tests inject faults here
 		backend.Consensus, backend.State = n.deps.Wrap(backend.Consensus, backend.State)
 	}

@@ -34,6 +34,7 @@ func (n *Node) monitorLoop(self api.Config, metrics *metrics) {
 		compared, voters := comparedMembers(self)
 		metrics.initPeers(self.ID, compared)
 		states := self.CollectStatus(n.ctx, compared)
+		n.recordAddrs(states)
 		if err := digests.check(voters, states); err != nil {
 			n.fail(err)
 			return
@@ -47,6 +48,15 @@ func (n *Node) monitorLoop(self api.Config, metrics *metrics) {
 		n.updateBlocked(r.Health(), interval)
 		n.progress.check(highestAppliedIndex(states))
 		loggedProblem = n.logProblem(loggedProblem)
+	}
+}
+
+func (n *Node) recordAddrs(states []*peerpb.StateResponse) {
+	n.apiAddrs.Clear() // a lookup meanwhile asks the members itself
+	for _, s := range states {
+		if s != nil {
+			n.apiAddrs.Store(s.GetId(), s.GetApiAddr())
+		}
 	}
 }
 

@@ -55,6 +55,8 @@ type Node struct {
 	blocked atomic.Bool
 	// disputed is set while the hash of this node's state differs from a voter's, and no quorum shows which is right.
 	disputed atomic.Bool
+	// apiAddrs has the API addresses, by ID, of the members that have responded in the latest round of monitorLoop.
+	apiAddrs sync.Map
 	// certificateExpired is set while the certificate for clients, or its CA, has expired.
 	certificateExpired atomic.Bool
 	// leaderChanged is how raft tells the API servers of a new leader. The node creates the channel, because the

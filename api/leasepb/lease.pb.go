@@ -2899,9 +2899,9 @@ func (x *WatchEvent) GetBy() string {
 
 type StatusRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Only the id and api_addr of the members are needed. The node then asks no
-	// other if it knows them all, and may omit everything else. A member that is
-	// down can have its last address.
+	// Only the id and api_addr of the members are needed. If all have reported
+	// theirs in the last second or so, the node then asks no other, and omits
+	// everything else.
 	AddressesOnly bool `protobuf:"varint,1,opt,name=addresses_only,proto3" json:"addresses_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -3,6 +3,7 @@ package integration_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -166,5 +167,29 @@ func TestHealthOfAnUnknownService(t *testing.T) {
 		if status.Code(err) != codes.NotFound {
 			t.Errorf("Check() = %v, want NotFound", err)
 		}
+	})
+}
+
+// Only a whole status, which asks the other nodes, has roles.
+func TestLookupOfAddressesIsCheapOnlyWhileAllMembersRespond(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		service := leasepb.NewClusterServiceClient(c.raw(0))
+		await := func(what string, isWhole bool, addrs ...string) {
+			c.eventually(what, func(ctx context.Context) bool {
+				status, err := service.Status(ctx, &leasepb.StatusRequest{AddressesOnly: true})
+				hasAddr := func(m *leasepb.Member, addr string) bool {
+					return m.GetApiAddr() == addr && (m.GetRole() != "") == isWhole
+				}
+				return err == nil && slices.EqualFunc(status.GetMembers(), addrs, hasAddr)
+			})
+		}
+		await("all are known", false, c.APIs[0], c.APIs[1], c.APIs[2])
+		c.Stop(2)
+		await("a member that is down has no address", true, c.APIs[0], c.APIs[1], "")
+		c.APIs[2] = c.Reserve()
+		c.Start(2)
+		await("its new address is known", false, c.APIs[0], c.APIs[1], c.APIs[2])
 	})
 }
