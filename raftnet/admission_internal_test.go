@@ -142,7 +142,7 @@ func TestWeighCountsWhatWillRecur(t *testing.T) {
 	}
 }
 
-func TestRenewalsOnTimeAreSeldomProbed(t *testing.T) {
+func TestFewRenewalsOnTimeAreSeldomProbed(t *testing.T) {
 	// probesPerSecond sends renewals at that rate, each with other requests, and delays each probe.
 	probesPerSecond := func(rate, others int, delay time.Duration) (probes float64) {
 		synctest.Test(t, func(t *testing.T) {
@@ -166,8 +166,7 @@ func TestRenewalsOnTimeAreSeldomProbed(t *testing.T) {
 		return probes
 	}
 	require.InDelta(t, 1, probesPerSecond(6, 0, 0), 0.2, "few")
-	require.InDelta(t, 4, probesPerSecond(6, 100, 0), 0.2, "few, in a flood")
+	require.InDelta(t, 6, probesPerSecond(6, 100, 0), 0.2, "few, in a flood")
 	require.InDelta(t, 6, probesPerSecond(6, 0, 5*time.Millisecond), 0.2, "few, but late")
-	require.InDelta(t, 8, probesPerSecond(40, 0, 0), 1.5, "many")
-	require.InDelta(t, 40, probesPerSecond(40, 0, 2500*time.Microsecond), 3, "many, and late")
+	require.InDelta(t, 40, probesPerSecond(40, 0, 0), 3, "many")
 }

@@ -41,10 +41,9 @@ const (
 	// Rejected callers retry at no more than 1/retryShare of the rate of requests that saturates the leader.
 	retryShare = 8
 	// Up to quietRequests in a loadWindow cannot saturate a leader that is on time. They get at most one probe per
-	// quietInterval, as an idle leader's ticks do. More get one per onTimeInterval, until a probe is late.
-	quietRequests  = 40
-	quietInterval  = time.Second
-	onTimeInterval = 100 * time.Millisecond
+	// quietInterval, as an idle leader's ticks do.
+	quietRequests = 40
+	quietInterval = time.Second
 )
 
 // demand is what one call asks of the leader, in mutations or reads.
@@ -106,11 +105,7 @@ func (a *loadAverage) addProbe(delay time.Duration) {
 
 // needsProbe reports whether a renewal that has just arrived is worth the wake-up of a probe.
 func (a *loadAverage) needsProbe() bool {
-	interval := quietInterval
-	if a.requests > quietRequests {
-		interval = onTimeInterval
-	}
-	return a.delay >= float64(timerResolution) || a.updated.Sub(a.probedAt) >= interval
+	return a.requests > quietRequests || a.delay >= float64(timerResolution) || a.updated.Sub(a.probedAt) >= quietInterval
 }
 
 // addOverdue records that a renewal has just been applied, after waiting for too long.
